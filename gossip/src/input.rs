@@ -33,7 +33,7 @@ pub enum Input {
     /// The largest datagram that the path to a member takes; 1,100 bytes are assumed before this
     /// input.
     PacketSize { to: NodeId, bytes: usize },
-    /// The description of this node changed: stores, layouts or addresses. Its id never changes.
+    /// The description of this node changed: store, layouts or addresses. Its id never changes.
     Describe(Member),
     /// Leave gracefully. `LeaveSpread` follows when enough members were told.
     Leave,

@@ -2,7 +2,7 @@
 
 pub(crate) use shoal_protocol::member::{
     ADDRESS_BYTES_MAX, ADDRESSES_COUNT_MAX, LAYOUTS_COUNT_MAX, MemberCondition, Presence,
-    STORES_COUNT_MAX, TEXT_BYTES_MAX,
+    TEXT_BYTES_MAX,
 };
 pub use shoal_protocol::member::{Liveness, Member};
 
@@ -22,7 +22,7 @@ pub(crate) mod tests {
             advertise_peer: vec![format!("n{node}:7400")],
             advertise_client: vec![format!("n{node}:7400")],
             version: "0.3.0".into(),
-            stores: vec![Actor(node)],
+            incarnation: Actor(node),
             boot_nonce: 1,
             layouts: vec![LayoutId(7)],
             presence: Presence::Parting,

@@ -119,8 +119,7 @@ pub fn gossip(
     Gossip::new(config.clone(), member(node, boot_nonce), bytes, now)
 }
 
-/// Creates a typical member: two addresses, four stores, one layout. Its description takes 190
-/// bytes.
+/// Creates a typical member: two addresses, and one layout.
 #[must_use]
 pub fn member(node: NodeId, boot_nonce: u64) -> Member {
     let address = |port: u16| format!("node-{}.shoal.internal:{port}", node.0);
@@ -132,7 +131,7 @@ pub fn member(node: NodeId, boot_nonce: u64) -> Member {
         advertise_peer: vec![address(7400)],
         advertise_client: vec![address(7401)],
         version: "0.3.0".into(),
-        stores: (0..4).map(|store| Actor(node.0 << 8 | store)).collect(),
+        incarnation: Actor(node.0 << 8),
         boot_nonce,
         layouts: vec![LayoutId(7)],
         presence: Presence::Stays,

@@ -34,7 +34,7 @@ use directory::DevDirectory;
 use login::DevLogin;
 use nodes::DevNodes;
 use shoal_server::auth::Auth;
-use shoal_server::config::{CELLS_COUNT_MAX, WORKERS_COUNT_MAX};
+use shoal_server::config::IO_THREADS_MAX;
 
 /// Run a cluster on this machine, for development.
 #[derive(Debug, clap::Args)]
@@ -52,12 +52,9 @@ pub(crate) struct Args {
     /// between them.
     #[arg(long, value_delimiter = ',', value_parser = crate::cluster::region::name)]
     regions: Vec<String>,
-    /// Number of stores per node; fixed when its data directory is created, and not needed later.
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(CELLS_COUNT_MAX)))]
-    stores: Option<u8>,
-    /// Number of event loops per node [default: 1].
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(WORKERS_COUNT_MAX)))]
-    processors: Option<u8>,
+    /// Number of I/O threads of each node. The nodes share this machine, so they need none.
+    #[arg(long, value_name = "COUNT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=i64::from(IO_THREADS_MAX)))]
+    io_threads: u8,
     /// Port of the first node; the others use the following ports.
     #[arg(long, default_value_t = shoal_server::config::PORT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..))]
     port_base: u16,
@@ -134,8 +131,7 @@ impl Args {
         let path = |path: &Path| path.to_string_lossy().into_owned();
         let settings = [
             ("--log", Some(self.log.clone())),
-            ("--stores", self.stores.map(|stores| stores.to_string())),
-            ("--processors", self.processors.map(|count| count.to_string())),
+            ("--io-threads", Some(self.io_threads.to_string())),
             ("--web-dir", self.web_dir.as_deref().map(path)),
             (
                 "--auth",

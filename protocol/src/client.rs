@@ -550,4 +550,4 @@ pub const BATCH_COUNT_MAX: usize = 1_000;
 pub const SCAN_LIMIT_MAX: u32 = 10_000;
 /// Lowest and highest protocol version that this build supports. Messages can grow without a
 /// new version (docs/formats/evolution.md).
-pub const PROTOCOL_VERSIONS: (u16, u16) = (10, 10);
+pub const PROTOCOL_VERSIONS: (u16, u16) = (11, 11);

@@ -309,7 +309,7 @@ impl fmt::Debug for Actor {
     }
 }
 
-/// Log sequence number: the number of a record in the write-ahead log of one cell. It always grows,
+/// Log sequence number: the number of a record in the write-ahead log of one node. It always grows,
 /// and skips some numbers at each start.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,

@@ -2,7 +2,7 @@
 //!
 //! Shape: each node has one description, which is sent in every hello between nodes and spread by
 //! gossip.
-//! Limits: texts of 64 bytes, two lists of 16 addresses of 261 bytes each, 16 stores, 8 layouts. A
+//! Limits: texts of 64 bytes, two lists of 16 addresses of 261 bytes each, 8 layouts. A
 //! node cuts its description to these limits before it sends it.
 //! Source: docs/design/data-model.md#actors, docs/design/membership.md.
 
@@ -28,8 +28,8 @@ pub struct Member {
     pub advertise_client: Vec<String>,
     /// Software version.
     pub version: String,
-    /// The incarnations of its stores, the home store first.
-    pub stores: Vec<Actor>,
+    /// The incarnation of its store, which acknowledgements and layouts use.
+    pub incarnation: Actor,
     /// Random number of this start of the process. Two live processes of one node mean that the
     /// data directory was copied.
     pub boot_nonce: u64,
@@ -46,8 +46,7 @@ pub struct Member {
     pub region: String,
 }
 
-/// The state of a member's replicas, as the member reports it. With several stores, the worst one
-/// counts.
+/// The state of a member's replicas, as the member reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberCondition {
     /// The replicas serve reads and writes.
@@ -58,7 +57,7 @@ pub enum MemberCondition {
     DiskFull,
     /// The disk has synced nothing for long.
     DiskStalled,
-    /// A store has failed, and was not reopened yet.
+    /// The store has failed, and was not reopened yet.
     StoreFailed,
     /// The replicas serve, but much more slowly than those of the member's neighbors. Other
     /// replicas propose for its keys.
@@ -102,13 +101,6 @@ impl Liveness {
 }
 
 impl Member {
-    /// Returns the incarnation of the home store, which acknowledgements and layouts use; `None` if
-    /// it is not known yet.
-    #[must_use]
-    pub fn incarnation(&self) -> Option<Actor> {
-        self.stores.first().copied()
-    }
-
     /// Cuts texts and lists to their limits and removes control characters.
     #[must_use]
     pub fn within_limits(mut self) -> Self {
@@ -121,7 +113,6 @@ impl Member {
                 cut(address, ADDRESS_BYTES_MAX);
             }
         }
-        self.stores.truncate(STORES_COUNT_MAX);
         self.layouts.truncate(LAYOUTS_COUNT_MAX);
         self
     }
@@ -138,8 +129,6 @@ pub const TEXT_BYTES_MAX: usize = 64;
 pub const ADDRESSES_COUNT_MAX: usize = 16;
 /// Longest `host:port` in bytes: a DNS name and a port.
 pub const ADDRESS_BYTES_MAX: usize = 261;
-/// Most stores of a node.
-pub const STORES_COUNT_MAX: usize = 16;
 /// Most earlier processes listed when a node asks others to confirm its data directory.
 pub const EARLIER_MAX: usize = 256;
 /// Layouts named; more than can be active at once (docs/design/layouts.md#publishing-a-layout).
@@ -158,7 +147,7 @@ mod tests {
             advertise_peer: vec!["n1:7400".into()],
             advertise_client: vec!["n1:7400".into()],
             version: "0.3.0".into(),
-            stores: vec![Actor(5)],
+            incarnation: Actor(5),
             boot_nonce: 1,
             layouts: Vec::new(),
             presence: Presence::Stays,
@@ -175,11 +164,10 @@ mod tests {
         large.zone = "a\nb".into();
         large.advertise_peer = vec!["x".repeat(400); 20];
         large.layouts = vec![LayoutId(1); 20];
-        large.stores = vec![large.stores[0]; 20];
         let cut = large.within_limits();
         assert_eq!((cut.name.len(), cut.zone.as_str()), (63, "ab"));
         assert_eq!((cut.advertise_peer.len(), cut.advertise_peer[0].len()), (16, 261));
-        assert_eq!((cut.layouts.len(), cut.stores.len()), (8, 16));
+        assert_eq!(cut.layouts.len(), 8);
         assert_eq!(member().within_limits(), member());
     }
 }

@@ -64,9 +64,6 @@ pub struct PeerHello {
     /// The time according to the last majority of clocks that the sender has seen
     /// (docs/design/membership.md#clocks).
     pub agreed_wall: Option<WallTime>,
-    /// The index of the sender's event loop, and its number of loops.
-    #[serde(default)]
-    pub event_loop: (u8, u8),
 }
 
 /// A request with its deadline and view.
@@ -255,10 +252,10 @@ pub enum ReplicaRequest {
     },
     /// Name keys from the change feed, for a backup. Response: `ChangedKeys`.
     ChangedKeys(PeerChanges),
-    /// Name keys from an index in one store. Response: `Entries`, once the writes that have shaped
+    /// Name keys from an index. Response: `Entries`, once the writes that have shaped
     /// it are synced.
     Lookup(Box<PeerLookup>),
-    /// Read several lists, in any stores of the receiver. Response: `Batch`.
+    /// Read several lists. Response: `Batch`.
     Batch {
         /// The keyspace of all lists.
         keyspace: KeyspaceId,
@@ -398,8 +395,8 @@ pub enum NodeRequest {
         wall: WallTime,
         /// As in `PeerHello`.
         agreed_wall: Option<WallTime>,
-        /// How far the sender's stores are synced.
-        synced: Option<SyncedStores>,
+        /// How far the sender's store is synced.
+        synced: Option<SyncedStore>,
         /// The sender's trusted time (docs/design/membership.md#trusted-time).
         trusted_wall: Option<WallTime>,
     },
@@ -409,16 +406,17 @@ pub enum NodeRequest {
         /// The sender's cluster metadata, as a difference (docs/formats/metadata.md).
         state: Bytes,
     },
-    /// Asks whether the sender's data directory is the latest state of its stores. Response:
-    /// `Processes`, once the receiver has noted the sender's process durably
+    /// Asks whether the sender's data directory is the latest state of its store. Response:
+    /// `Process`, once the receiver has noted the sender's process durably
     /// (docs/design/membership.md#the-directory-check).
     ConfirmDirectory {
-        /// The incarnations of the sender's stores.
-        stores: Vec<Actor>,
+        /// The incarnation of the sender's store. `None` only asks whether the receiver's process
+        /// still runs.
+        store: Option<Actor>,
         /// Boot nonce of the sender's process.
         boot_nonce: u64,
         /// The earlier processes on the sender's data directory, the latest last; at most
-        /// `EARLIER_MAX`. If the receiver has seen another process of these stores, or a later ack,
+        /// `EARLIER_MAX`. If the receiver has seen another process of this store, or a later ack,
         /// the directory is an older copy.
         earlier: Vec<EarlierProcess>,
     },
@@ -540,11 +538,11 @@ pub enum PeerResponse {
         /// Its difference from the state of the request.
         state: Bytes,
     },
-    /// For each store in the request, the latest process that this node has seen. The note is
-    /// durable here.
-    Processes {
-        /// In the order of the request.
-        seen: Vec<ProcessSeen>,
+    /// The latest process that this node has seen of the store in the request. The note is durable
+    /// here.
+    Process {
+        /// Its boot nonce; `None` if the request names no store.
+        boot_nonce: Option<u64>,
     },
     /// The receiver's view of all members, itself included.
     Members(Vec<MemberStatus>),
@@ -662,27 +660,18 @@ impl PeerResponse {
 pub struct EarlierProcess {
     /// Its boot nonce.
     pub boot_nonce: u64,
-    /// The last synced lsn of each store when the next process started, by store number.
-    pub held: Vec<Lsn>,
+    /// The last synced lsn when the next process started.
+    pub held: Lsn,
 }
 
-/// The latest process of a store that a node has seen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProcessSeen {
-    /// The store's incarnation.
-    pub store: Actor,
-    /// Boot nonce of that process.
-    pub boot_nonce: u64,
-}
-
-/// How far the stores of a process are synced. A later process of the node that has less runs on an
+/// How far the store of a process is synced. A later process of the node that has less runs on an
 /// outdated copy (docs/decisions/0016-leases-are-confirmed-by-witnesses.md).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SyncedStores {
+pub struct SyncedStore {
     /// Boot nonce of the process.
     pub boot_nonce: u64,
-    /// Incarnation of its home store.
+    /// Incarnation of its store.
     pub incarnation: Actor,
-    /// The last synced lsn of each store, by store number.
-    pub held: Vec<Lsn>,
+    /// The last synced lsn.
+    pub held: Lsn,
 }

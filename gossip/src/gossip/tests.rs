@@ -6,7 +6,7 @@ mod restarts;
 
 use std::time::Duration;
 
-use shoal_protocol::id::{Actor, LayoutId};
+use shoal_protocol::id::LayoutId;
 
 use super::*;
 use crate::claim::{Claim, Version};
@@ -141,9 +141,8 @@ fn a_changed_description_reaches_every_member() {
 #[test]
 fn a_description_too_large_for_a_datagram_is_requested() {
     let mut network = network(5);
-    let stores = (0..16).map(Actor).collect();
     let addresses = (0..8).map(|n| format!("{n}{}:7400", "x".repeat(250))).collect();
-    let large = Member { stores, advertise_peer: addresses, ..member(NodeId(2), 0) };
+    let large = Member { advertise_peer: addresses, ..member(NodeId(2), 0) };
     tell(&mut network, 2, Input::Describe(large.clone()));
     network.run_for(SECOND * 5);
     assert!(

@@ -13,7 +13,7 @@ use super::{Malformed, Reader};
 use crate::claim::Version;
 use crate::member::{
     ADDRESS_BYTES_MAX, ADDRESSES_COUNT_MAX, LAYOUTS_COUNT_MAX, Member, MemberCondition, Presence,
-    STORES_COUNT_MAX, TEXT_BYTES_MAX,
+    TEXT_BYTES_MAX,
 };
 
 /// An encoded description within its limits, with its digest.
@@ -38,10 +38,7 @@ impl DescriptionBytes {
             }
         }
 
-        out.put_u8(member.stores.len() as u8);
-        for store in &member.stores {
-            out.put_u64(store.0);
-        }
+        out.put_u64(member.incarnation.0);
         out.put_u8(member.layouts.len() as u8);
         for layout in member.layouts.iter() {
             out.put_u64(layout.0);
@@ -120,7 +117,7 @@ impl Description {
             weight: reader.u32()?,
             advertise_peer: list(&mut reader, ADDRESSES_COUNT_MAX, address)?,
             advertise_client: list(&mut reader, ADDRESSES_COUNT_MAX, address)?,
-            stores: list(&mut reader, STORES_COUNT_MAX, |reader| Ok(Actor(reader.u64()?)))?,
+            incarnation: Actor(reader.u64()?),
             boot_nonce: version.boot_nonce,
             layouts: list(&mut reader, LAYOUTS_COUNT_MAX, |reader| Ok(LayoutId(reader.u64()?)))?,
             presence: presence(&mut reader)?,

@@ -48,7 +48,7 @@ prop_compose! {
         weight in any::<u32>(),
         peers in prop::collection::vec(".{0,310}", 0..10),
         clients in prop::collection::vec("[a-z:0-9]{0,20}", 0..3),
-        stores in prop::collection::vec(any::<u64>(), 0..20),
+        store in any::<u64>(),
         layouts in prop::collection::vec(any::<u64>(), 0..10),
         presence in prop::sample::select(vec![Presence::Stays, Presence::Parting, Presence::Parted]),
         condition in prop::sample::select(vec![
@@ -58,10 +58,10 @@ prop_compose! {
         features in any::<u64>().prop_map(Features),
     ) -> Member {
         let [name, zone, version] = texts;
-        let stores = stores.into_iter().map(Actor).collect();
+        let incarnation = Actor(store);
         let layouts = layouts.into_iter().map(LayoutId).collect();
         Member {
-            node: NodeId(7), name, zone, weight, advertise_peer: peers, advertise_client: clients, version, stores,
+            node: NodeId(7), name, zone, weight, advertise_peer: peers, advertise_client: clients, version, incarnation,
             boot_nonce: 9, layouts, presence, condition, features, region: "eu".into(),
         }
     }

@@ -15,8 +15,8 @@ use shoal_server::os::storage_threads::{CommitTimes, StorageThreads};
 use shoal_storage::engine::wal::WalOptions;
 use shoal_storage::engine::{Doubt, OpenOptions};
 use shoal_storage::{
-    CellId, CellPlace, IngestId, RepairEvent, RowKey, RowsEffect, Store, StoreBudget, StoreDone,
-    StoreEffect, StoreEvent, Visible, WriteVolume, slowdown,
+    IngestId, RepairEvent, RowKey, RowsEffect, Store, StoreBudget, StoreDone, StoreEffect,
+    StoreEvent, Visible, WriteVolume, slowdown,
 };
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::timeout_at;
@@ -39,7 +39,7 @@ pub(crate) struct Memory {
 pub(crate) struct ShoalStore {
     store: Store,
     threads: StorageThreads,
-    done: UnboundedReceiver<(CellId, Vec<StoreDone>)>,
+    done: UnboundedReceiver<Vec<StoreDone>>,
     runtime: tokio::runtime::Runtime,
     counters: Arc<Counters>,
     out: Vec<StoreEffect>,
@@ -84,7 +84,6 @@ impl ShoalStore {
         let options = OpenOptions {
             node: NodeId(1),
             cluster: None,
-            place: CellPlace::ALONE,
             incarnation: Actor::incarnation(1),
             cache_bytes: memory.cache_bytes,
             wal: WalOptions::default(),
@@ -232,7 +231,7 @@ impl ShoalStore {
             return Err("the storage threads have ended".into());
         }
 
-        while let Some((_, dones)) = batch {
+        while let Some(dones) = batch {
             for done in dones {
                 if let StoreDone::Flushed { written, .. } = &done {
                     self.flushes_in_progress -= 1;

@@ -75,12 +75,12 @@ pub(crate) struct DecommissionView<'a> {
     pub(crate) data: OwnData,
 }
 
-/// The state of the data in this node's stores.
+/// The state of the data in this node's store.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OwnData {
     /// Whether this node has all data of its partitions.
     pub(crate) is_synced: bool,
-    /// Whether the stores may contain hints that handoff does not know yet.
+    /// Whether the store may contain hints that handoff does not know yet.
     pub(crate) is_searching_hints: bool,
     /// Whether this node is in no layout, and the owners of its former partitions may lack some of
     /// its data or tombstone GC still waits for it.

@@ -1,4 +1,4 @@
-//! Tombstone garbage collection (tombstone GC): decides when this node's stores may purge the
+//! Tombstone garbage collection (tombstone GC): decides when this node's store may purge the
 //! actors that have ended, and with them their tombstones.
 //!
 //! Shape: a *check* runs when the cluster metadata has changed, and at regular times. It takes
@@ -9,7 +9,7 @@
 //!   (`closing`);
 //! - *settle* that day: run anti-entropy on every partition with its other holders (`settling`);
 //! - move the *horizon* to a day that all members have settled in one *round* (`round`);
-//! - let the stores purge, or have their files set aside if they have missed that round.
+//! - let the store purge, or have its files set aside if it has missed that round.
 //!
 //! Source: docs/design/tombstone-gc.md.
 //! Invariants: clocks decide only when a step is taken, never whether it is safe. A store attests
@@ -59,26 +59,26 @@ impl Default for GcConfig {
 pub(crate) struct TombstoneGc {
     config: GcConfig,
     record: Record,
-    /// The record as it was last passed to the home store, and whether that write is durable.
+    /// The record as it was last passed to the store, and whether that write is durable.
     written: (Record, bool),
     days: Days,
     settling: Settling,
     closing: Closing,
     /// The horizon of the last `Effect::Horizon`.
     horizon: Day,
-    /// Whether the stores are working on an `Effect::Purge`.
+    /// Whether the store is working on an `Effect::Purge`.
     is_sweeping: bool,
     is_outdated: bool,
     next_at: Instant,
 }
 
 impl TombstoneGc {
-    /// Reads the record that the home store has kept; `None` if it has none. `flushed` says how far
-    /// the rows of each store go.
+    /// Reads the record that the store has kept; `None` if it has none. `flushed` says how far
+    /// the rows go.
     pub(crate) fn open(
         config: GcConfig,
         stored: Option<&[u8]>,
-        flushed: &[Lsn],
+        flushed: Lsn,
     ) -> Result<Self, RecordError> {
         let mut record = stored.map(Record::decode).transpose()?.unwrap_or_default();
         let written = (record.clone(), true);
@@ -106,14 +106,12 @@ impl TombstoneGc {
                 false
             }
             Input::Changed => true,
-            Input::StoreReopened { cell } => {
+            Input::StoreReopened => {
                 // The failure may have lost the write of the record.
                 let (record, is_durable) = &self.written;
-                out.extend(
-                    (cell.is_home() && !is_durable).then(|| Effect::Persist(record.encode())),
-                );
+                out.extend((!is_durable).then(|| Effect::Persist(record.encode())));
                 self.interrupt(out);
-                self.record.check_rows(&view.own.flushed);
+                self.record.check_rows(view.own.flushed);
                 self.follow_horizon(view, out);
                 true
             }
@@ -138,13 +136,13 @@ impl TombstoneGc {
         self.next_at
     }
 
-    /// Returns whether the stores may contain values whose tombstones the other nodes have purged.
+    /// Returns whether the store may contain values whose tombstones the other nodes have purged.
     /// If so, no row may leave them.
     pub(crate) const fn is_outdated(&self) -> bool {
         self.is_outdated
     }
 
-    /// Returns whether the stores are removing the tombstones of a new horizon.
+    /// Returns whether the store is removing the tombstones of a new horizon.
     pub(crate) const fn is_purging(&self) -> bool {
         self.is_sweeping
     }
@@ -251,7 +249,7 @@ impl TombstoneGc {
 
 /// Time between two checks while the horizon is where it can be.
 const IDLE_PERIOD: Duration = Duration::from_secs(60);
-/// Time between two checks while a step waits for stores or for hints.
+/// Time between two checks while a step waits for the store or for hints.
 const BUSY_PERIOD: Duration = Duration::from_millis(500);
 /// Fewest checks in a day, however short it is.
 const CHECKS_PER_DAY_MIN: u32 = 16;

@@ -2,81 +2,70 @@
 //!
 //! Shape: the host (or the simulated world) calls `handle` with each `Input` and the time, and
 //! performs the `Effect`s in order. Inside the node, a queue carries messages between the modules
-//! (`work`). The coordinator asks this node's own replica with the same messages as replicas on
-//! other nodes. Requests for data are handled by *workers*, one for each event loop (`worker`).
+//! (`step`). The coordinator asks this node's own replica with the same messages as replicas on
+//! other nodes.
+//!
+//! A request for data takes this way, and its response the same way back:
+//!
+//! ```text
+//! client → clients → coordinating ─────────────────→ serving → store
+//!                         └→ another node: peers → serving → store
+//! ```
+//!
+//! All other work is in `wiring`: the cluster metadata, repair, handoff and tombstone GC.
 //! Invariants: the node uses no clock, sockets, files or ambient randomness, so one seed and one
 //! sequence of inputs give one sequence of effects. Until the cluster has a layout, every request
 //! for data is refused with `not_serving`.
 
-mod access;
-mod acks;
-mod admin;
-mod calls;
-mod cells;
 mod clients;
-mod clocks;
 mod cluster;
-mod cluster_work;
 mod config;
-mod decommission;
-mod directory_check;
+mod coordinating;
 mod effect;
-mod gc;
-mod hinted_handoff;
-mod indexes;
 mod input;
 mod invariants;
-mod issuers;
-mod lookups;
-mod membership;
-mod metadata;
-mod pauses;
 mod peers;
-mod policy;
-mod quotas;
-mod rebalancing;
-mod refilling;
-mod repair;
-mod report;
 mod requester;
 #[cfg(test)]
 mod rig;
-mod set_aside;
-mod slow_nodes;
-mod sweeping;
+mod scheduling;
+mod serving;
+mod step;
 mod traced;
-mod work;
-mod worker;
-mod workers;
+mod wiring;
 
 use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_gossip::{Gossip, GossipConfig, Input as GossipInput};
-use shoal_protocol::id::{Actor, NodeId, RequestId};
+use shoal_protocol::id::{Actor, NodeId, RequestId, ViewId};
 use shoal_protocol::layout::NodeRole;
 use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Day, Instant, Now};
+use shoal_storage::{Recovered, Store};
 
-pub use self::access::{Caller, Principal};
-use self::cells::Cells;
+use self::clients::Accounts;
+pub use self::clients::access::{Caller, Principal};
+use self::clients::cluster_work::ClusterWork;
+use self::clients::lookups::Lookups;
 use self::cluster::ClusterState;
-use self::cluster_work::ClusterWork;
 pub use self::config::{NodeConfig, NodeLimits};
-use self::directory_check::PROCESSES_BLOB;
+use self::coordinating::relays::RelaySenders;
 pub use self::effect::Effect;
-use self::gc::GC_BLOB;
 pub use self::input::{ConnectionId, Input, LinkId, Parcel};
-use self::issuers::ISSUERS_BLOB;
-use self::lookups::Lookups;
-use self::repair::Repairs;
+use self::peers::calls::{ReceivedResponse, first_number};
 pub(crate) use self::requester::Requester;
+use self::scheduling::Scheduling;
+use self::serving::batches::Batches;
+use self::step::{Buffers, KEPT_COUNT, StepContext, Work};
 pub use self::traced::Traced;
-use self::work::Routing;
-pub use self::worker::{WORKERS_COUNT_MAX, Worker, WorkerId, WorkerLoad};
-pub use self::workers::Addressed;
-use self::workers::Workers;
+use self::wiring::Routing;
+use self::wiring::directory_check::{PROCESSES_BLOB, Renewal};
+use self::wiring::gc::GC_BLOB;
+use self::wiring::issuers::ISSUERS_BLOB;
+use self::wiring::quotas::Measuring;
+use self::wiring::repair::Repairs;
 use crate::admission::Budget;
 use crate::cluster::directory_check::DirectoryCheck;
 pub use crate::cluster::directory_check::NotesError;
@@ -84,7 +73,6 @@ use crate::decommission::Decommission;
 use crate::gc::{RecordError, TombstoneGc};
 use crate::report::Gatherings;
 pub use crate::report::NodeMetrics;
-use shoal_storage::{CellId, Recovered, Store};
 
 use crate::cluster::metadata::{
     ClusterMetadata, FormationConfig, MetadataConfig, MetadataInput, StateError,
@@ -92,8 +80,10 @@ use crate::cluster::metadata::{
 use crate::cluster::rebalancing::Rebalancing;
 use crate::cluster::set_aside::SetAside;
 use crate::cluster::slow_nodes::SlowNodes;
+use crate::coordinator::Coordinator;
+use crate::paxos::{Proposer, ProposerInput, StoredResultLimits};
 use crate::repair::RepairInput;
-use crate::replica::{REFILLS_BLOB, RefillsError};
+use crate::replica::{REFILLS_BLOB, RefillsError, Replica};
 
 /// Identifies a client's request within this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -122,7 +112,7 @@ impl PeerTag {
         Effect::RespondToPeer { link: self.link, request: self.request, response }
     }
 
-    /// Returns the origin under which the request reaches this node's replicas.
+    /// Returns the origin under which the request reaches this node's replica.
     const fn requester(self, call: &PeerCall) -> Requester {
         Requester::Peer {
             link: self.link,
@@ -134,7 +124,7 @@ impl PeerTag {
     }
 }
 
-/// The home store has data of the node that cannot be read, because it is damaged or a newer
+/// The store has data of the node that cannot be read, because it is damaged or a newer
 /// version wrote it. Nothing was changed. Start the version that wrote it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -169,23 +159,36 @@ pub enum StoredError {
 ///
 /// To stop the node, send [`Input::Drain`] and continue until [`Node::may_stop`]. Then send
 /// [`Input::Leave`] and continue until [`Node::has_left`].
-///
-/// With several workers, pass each effect through [`Node::address`]. To run them at the same time,
-/// see [`Node::lend_workers`].
 #[derive(Debug)]
 pub struct Node {
     config: NodeConfig,
     rng: ChaCha8Rng,
     cluster: ClusterState,
-    cells: Cells,
-    workers: Workers,
+    // Requests for data.
+    coordinator: Coordinator<ClientTag>,
+    proposer: Proposer<Requester>,
+    replica: Replica<Requester>,
+    /// The view that the waiting requests of the replica were checked against.
+    served_view: Option<ViewId>,
+    batches: Batches,
+    relay_senders: RelaySenders,
+    lookups: Lookups,
+
+    // Admission control.
     /// The memory limit for clients.
     budget: Budget,
+    accounts: Accounts,
+    cpu: Scheduling,
     cluster_work: ClusterWork,
-    lookups: Lookups,
-    measuring: quotas::Measuring,
+    /// The requests of clients so far, and the requests to the replica that were made for clients.
+    requests_count: u64,
+
+    // Work in the background.
+    measuring: Measuring,
     repairs: Repairs,
     directory_check: DirectoryCheck<PeerTag>,
+    /// The new incarnation of the store, until it is durable.
+    renewal: Option<Renewal>,
     rebalancing: Rebalancing,
     tombstone_gc: TombstoneGc,
     /// Set once the data directory is outdated or damaged.
@@ -194,75 +197,56 @@ pub struct Node {
     decommission: Decommission,
     gatherings: Gatherings<ClientTag>,
     routing: Routing,
+
+    buffers: Buffers,
     /// Whether `Effect::Traced` reports the requests to other nodes.
     is_traced: bool,
 }
 
 impl Node {
-    /// Returns how much backpressure the writers of a cell get; 1 is the most. The higher it is,
-    /// the shorter are the pauses between flushes.
-    #[must_use]
-    pub fn storage_pressure(&self, cell: CellId) -> f32 {
-        self.cells.get(cell).store().pressure()
-    }
-
-    /// Creates a node over its opened stores, the home store first, and appends its first effects
-    /// to `out`.
+    /// Creates a node over its opened store, and appends its first effects to `out`.
     ///
     /// # Errors
-    /// If the home store's data about the node is damaged, or was written by a newer version.
-    ///
-    /// # Panics
-    /// If there is no store.
+    /// If the store's data about the node is damaged, or was written by a newer version.
     pub fn new(
         config: NodeConfig,
-        recovered: Vec<Recovered>,
+        recovered: Recovered,
         seed: [u8; 32],
         now: Now,
         out: &mut Vec<Effect>,
     ) -> Result<Self, StoredError> {
         let mut rng = ChaCha8Rng::from_seed(seed);
 
-        // Read the node's own data from the home store.
-        let home = recovered.first().expect("a node has a home store");
-        let spreading = home.blobs.get(SPREADING_BLOB).map(AsRef::as_ref);
+        // Read the node's own data from the store.
+        let Recovered { blobs, leases, rows, damaged_records, .. } = &recovered;
+        let (incarnation, damaged_records) = (leases.incarnation, *damaged_records);
+        let spreading = blobs.get(SPREADING_BLOB).map(AsRef::as_ref);
         let metadata = ClusterMetadata::open(
-            metadata_config(&config, home.leases.incarnation, &mut rng),
-            &home.blobs,
+            metadata_config(&config, incarnation, &mut rng),
+            blobs,
             spreading,
         )?;
-        let refills = home.blobs.get(REFILLS_BLOB).cloned();
-        let scrub = home.blobs.get(SCRUB_BLOB).cloned();
-        let keys = home.blobs.get(ISSUERS_BLOB).cloned();
-        let notes = home.blobs.get(PROCESSES_BLOB).cloned();
-        let flushed: Vec<_> =
-            recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
-        let record = home.blobs.get(GC_BLOB).map(AsRef::as_ref);
-        let tombstone_gc = TombstoneGc::open(config.limits.tombstone_gc, record, &flushed)?;
+        let refills = blobs.get(REFILLS_BLOB).cloned();
+        let scrub = blobs.get(SCRUB_BLOB).cloned();
+        let keys = blobs.get(ISSUERS_BLOB).cloned();
+        let notes = blobs.get(PROCESSES_BLOB).cloned();
+        let record = blobs.get(GC_BLOB).map(AsRef::as_ref);
+        let tombstone_gc = TombstoneGc::open(config.limits.tombstone_gc, record, rows.replay_from)?;
 
-        // Open the stores.
-        let damaged: Vec<_> = recovered.iter().map(|recovered| recovered.damaged_records).collect();
-        let memory =
-            config.limits.storage.shared_by(u8::try_from(recovered.len()).unwrap_or(u8::MAX));
-        let open = |(cell, recovered)| {
-            let mut effects = Vec::new();
-            let store = Store::new(memory, recovered, &mut effects);
-            out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
-            store
-        };
-        let stores: Vec<Store> = (0..).map(CellId).zip(recovered).map(open).collect();
-        let directory_check = DirectoryCheck::open(
-            notes.as_deref(),
-            config.boot_nonce,
-            stores.iter().map(Store::synced).collect(),
-        )?;
+        // Open the store.
+        let mut effects = Vec::new();
+        let store = Store::new(config.limits.storage, recovered, &mut effects);
+        out.extend(effects.into_iter().map(Effect::Store));
+        let directory_check =
+            DirectoryCheck::open(notes.as_deref(), config.boot_nonce, store.synced())?;
 
         // Create the modules.
         let mut gossip_seed = [0; 32];
         let mut repair_seed = [0; 32];
         rng.fill_bytes(&mut gossip_seed);
         rng.fill_bytes(&mut repair_seed);
-        let own = config.member(Vec::new(), Vec::new());
+        let first_request = first_number(rng.next_u64());
+        let own = config.member(incarnation, Vec::new());
         let gossip = Gossip::new(GossipConfig::default(), own, gossip_seed, now.instant);
         let budget = Budget::new(config.limits.client_bytes_max);
         let mut node = Self {
@@ -273,26 +257,27 @@ impl Node {
                 &keys.unwrap_or_default(),
                 now,
             ),
-            cells: Cells::new(
+            coordinator: Coordinator::new(first_request, budget.clone(), config.limits.objects),
+            proposer: Proposer::new(first_request, StoredResultLimits::default(), repair_seed),
+            replica: Replica::new(
                 config.boot_nonce,
-                stores,
+                store,
                 config.limits.objects,
-                config.workers_count,
                 refills.as_deref(),
             )?,
-            workers: Workers::new(
-                config.workers_count,
-                rng.next_u64(),
-                &budget,
-                config.limits.objects,
-                repair_seed,
-            ),
-            budget,
-            cluster_work: ClusterWork::new(),
+            served_view: None,
+            batches: Batches::default(),
+            relay_senders: RelaySenders::new(),
             lookups: Lookups::default(),
-            measuring: Default::default(),
-            repairs: Repairs::new(&config, damaged.len(), repair_seed),
+            cpu: Scheduling::new(budget.meter()),
+            budget,
+            accounts: Accounts::default(),
+            cluster_work: ClusterWork::new(),
+            requests_count: 0,
+            measuring: Measuring::default(),
+            repairs: Repairs::new(&config, repair_seed),
             directory_check,
+            renewal: None,
             rebalancing: Rebalancing::default(),
             tombstone_gc,
             set_aside: None,
@@ -300,38 +285,29 @@ impl Node {
             decommission: Decommission::default(),
             gatherings: Gatherings::new(),
             routing: Routing::default(),
+            buffers: Buffers::default(),
             is_traced: false,
             rng,
             config,
         };
-        for (_, cell) in node.cells.iter_mut() {
-            cell.belong_to(&node.budget, damaged.len());
-        }
+        node.replica.report_to(&node.budget);
         node.repairs.anti_entropy.resume_scrub(&scrub.unwrap_or_default());
-        node.begin_work(now, damaged, out);
+        node.begin_work(now, damaged_records, out);
         Ok(node)
     }
 
-    /// Begins the work that the stored state calls for. `damaged` counts the damaged WAL records of
-    /// each store.
-    fn begin_work(&mut self, now: Now, damaged: Vec<usize>, out: &mut Vec<Effect>) {
-        for (cell, damaged_records) in
-            (0..).map(CellId).zip(damaged).filter(|(_, records)| *records > 0)
-        {
-            self.found_damaged(cell, damaged_records, out);
+    /// Begins the work that the stored state calls for. `damaged_records` are those of the WAL.
+    fn begin_work(&mut self, now: Now, damaged_records: usize, out: &mut Vec<Effect>) {
+        if damaged_records > 0 {
+            self.found_damaged(damaged_records, out);
         }
-        let cells: Vec<CellId> = self.cells.iter().map(|(cell, _)| cell).collect();
         if self.config.from_snapshot {
-            self.begin_incarnations(cells.clone(), out);
+            self.begin_incarnation(false, out);
         }
         let mut cx = self.begin_step(now, out);
-        for cell in cells.iter() {
-            self.note_resumed_drop(&mut cx, *cell);
-        }
-        self.route(cx);
-        for cell in cells {
-            self.search_hints(cell, None, out);
-        }
+        self.note_resumed_drop(&mut cx);
+        self.end_step(cx);
+        self.search_hints(None, out);
         self.notify_directory(now, crate::cluster::directory_check::Input::Started, out);
         self.metadata_changed(now, out);
         self.describe(now, out);
@@ -345,40 +321,43 @@ impl Node {
         self.cluster.peers.clocks.read(now)
     }
 
-    /// Does the same while the workers are lent. Returns `None` if the clock was set: then the node
-    /// needs `on_time`.
-    #[must_use]
-    pub fn peek_time(&self, now: Now) -> Option<Now> {
-        self.cluster.peers.clocks.peek(now)
-    }
-
     /// Handles one input, and appends the effects to `out` in the order in which they must be
     /// performed.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
+        let mut cx = self.begin_step(now, out);
+        self.schedule(&mut cx, input);
+        self.end_step(cx);
+
+        if self.cluster.peers.clocks.take_jump() {
+            out.push(Effect::TimeJumped);
+        }
+        // One check of rebalancing covers everything that this input has changed.
+        if self.rebalancing.next_deadline().is_some() {
+            self.run_rebalancing(now, crate::cluster::rebalancing::Input::Tick, out);
+        }
+    }
+
+    /// Passes an input to the part of the node that it is for. It may have waited for the
+    /// processor.
+    fn dispatch(&mut self, cx: &mut StepContext<'_>, input: Input) {
+        let now = cx.now;
+        let out = &mut *cx.out;
         match input {
-            Input::Tick => self.tick(now, out),
-            Input::Resume { .. }
-            | Input::ClientCall { .. }
-            | Input::PeerCall { .. }
-            | Input::PeerResponse { .. }
-            | Input::Stored { .. } => {
-                self.handle_in_worker(
-                    self.worker_for(&input).unwrap_or(WorkerId::FIRST),
-                    now,
-                    input,
-                    out,
-                );
+            Input::ClientCall { connection, request, caller, call } => {
+                self.client_call(cx, ClientTag { connection, request }, &caller, call)
             }
-            Input::ClientsGone { connections } => {
-                for id in self.worker_ids() {
-                    self.handle_in_worker(
-                        id,
-                        now,
-                        Input::ClientsGone { connections: connections.clone() },
-                        out,
-                    );
-                }
+            Input::PeerCall { link, from, request, call } => {
+                self.peer_call(cx, PeerTag { link, from, request }, call)
             }
+            Input::PeerResponse { from, request, response } => {
+                self.on_peer_response(cx, ReceivedResponse { from, request, response })
+            }
+            Input::Stored(done) => {
+                self.run_replica(cx, |replica, effects| replica.stored(now, done, effects))
+            }
+            Input::Tick => self.tick(cx),
+            Input::Resume => self.resume(cx),
+            Input::ClientsGone { connections } => self.clients_gone(cx, &connections),
             Input::PeerUp { hello } => self.peer_up(now, *hello, out),
             Input::PeerDown { node } => self.peer_down(now, node, out),
             Input::Gossip { from, parcel: Parcel::Packet(bytes) } => {
@@ -408,50 +387,50 @@ impl Node {
                 self.cluster.peers.failed_seeds.insert(seed, reason);
             }
         }
-        self.conclude(now, out);
     }
 
-    /// Does what must follow every change of the node.
-    fn conclude(&mut self, now: Now, out: &mut Vec<Effect>) {
-        if self.cluster.peers.clocks.take_jump() {
-            out.push(Effect::TimeJumped);
-        }
+    /// Returns a step context with an empty queue, to be filled and passed to `end_step`.
+    fn begin_step<'a>(&mut self, now: Now, out: &'a mut Vec<Effect>) -> StepContext<'a> {
+        StepContext { now, work: std::mem::take(&mut self.buffers.work), out }
+    }
 
-        // One check of rebalancing covers everything that this input has changed.
-        if self.rebalancing.next_deadline().is_some() {
-            self.run_rebalancing(now, crate::cluster::rebalancing::Input::Tick, out);
+    /// Delivers the effects in the queue, and keeps its memory for the next step.
+    fn end_step(&mut self, mut cx: StepContext<'_>) {
+        self.deliver(&mut cx);
+        cx.work.shrink_to(KEPT_COUNT);
+        self.buffers.work = cx.work;
+    }
+
+    /// Delivers effects until only those for the host are left.
+    fn deliver(&mut self, cx: &mut StepContext<'_>) {
+        while let Some(work) = cx.work.pop_front() {
+            match work {
+                Work::Coordinator(effect) => self.route_coordinator(cx, effect),
+                Work::Proposer(effect) => self.route_proposer(cx, effect),
+                Work::Replica(effect) => self.route_replica(cx, effect),
+                Work::Repair(effect) => self.route_repair(cx, effect),
+                Work::Serve(effect) => self.route_serve(cx, effect),
+                Work::Respond { to, response } => self.respond_to(cx, to, response),
+            }
         }
     }
 
-    /// Returns the memory limit for clients, also while the workers are lent.
+    /// Returns the memory limit for clients.
     #[must_use]
     pub const fn budget(&self) -> &Budget {
         &self.budget
     }
 
-    /// Returns whether requests wait for the next iteration of the event loop. Then the host must
-    /// begin that at once.
-    #[must_use]
-    pub fn is_behind(&self) -> bool {
-        self.workers.iter().any(|(_, worker)| worker.is_behind())
-    }
-
     /// Returns when the host must send the next `Tick`.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let of_workers = self
-            .workers
-            .iter()
-            .filter_map(|(id, worker)| worker.next_deadline(self.cells.of_worker(id)));
-        of_workers.chain(self.modules_deadline()).min()
-    }
-
-    /// Returns when the node needs a `Tick` for something else than its workers, also while they
-    /// are lent.
-    #[must_use]
-    pub fn modules_deadline(&self) -> Option<Instant> {
         // Rebalancing is missing here, because `handle` checks it after each input.
         let deadlines = [
+            self.coordinator.next_deadline(),
+            self.proposer.next_deadline(),
+            self.batches.next_deadline(),
+            self.replica.next_deadline(),
+            self.replica.store().next_sweep(),
             self.lookups.next_deadline(),
             self.measuring.next_at,
             self.cluster.metadata.next_deadline(),
@@ -469,12 +448,6 @@ impl Node {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Returns the durable incarnation of the home store.
-    #[must_use]
-    pub const fn incarnation(&self) -> Actor {
-        self.cells.incarnation()
-    }
-
     /// Returns whether the other nodes know that this node is leaving, after `Input::Leave`.
     #[must_use]
     pub const fn has_left(&self) -> bool {
@@ -482,10 +455,24 @@ impl Node {
     }
 
     /// Lets each module do the work that is due.
-    fn tick(&mut self, now: Now, out: &mut Vec<Effect>) {
-        for id in self.worker_ids() {
-            self.handle_in_worker(id, now, Input::Tick, out);
+    fn tick(&mut self, cx: &mut StepContext<'_>) {
+        let now = cx.now;
+        self.run_coordinator(cx, |coordinator, view, effects| coordinator.tick(view, effects));
+        if self.proposer.next_deadline().is_some_and(|at| at <= now.instant) {
+            self.run_proposer(cx, ProposerInput::Tick);
         }
+        self.expire_batches(cx);
+        self.run_replica(cx, |replica, effects| replica.tick(now, effects));
+        if self.replica.store().next_sweep().is_some_and(|at| at <= now.instant) {
+            self.sweep(now.instant, cx.out);
+            self.repair_indexes(cx);
+        }
+        self.deliver(cx);
+        self.tick_modules(now, cx.out);
+    }
+
+    /// Does the same for the work in the background.
+    fn tick_modules(&mut self, now: Now, out: &mut Vec<Effect>) {
         // A tick makes the cluster metadata check everything, and other modules cause many ticks.
         // So it only gets those that it asked for.
         if self.cluster.metadata.next_deadline().is_some_and(|at| at <= now.instant) {

@@ -84,7 +84,7 @@ pub enum ProposerInput<T> {
     PeerDown(NodeId),
     /// The time of `Proposer::next_deadline` has come.
     Tick,
-    /// A store of this node has these rows. They may have changed since.
+    /// The store has these rows. They may have changed since.
     Found(DueRows),
 }
 
@@ -148,17 +148,6 @@ pub struct ProposerMetrics {
     pub retries: u64,
     /// Writes that ended with `unknown`.
     pub unknown: u64,
-}
-
-impl std::iter::Sum for ProposerMetrics {
-    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), |sum, one| Self {
-            rounds: sum.rounds + one.rounds,
-            prepares: sum.prepares + one.prepares,
-            retries: sum.retries + one.retries,
-            unknown: sum.unknown + one.unknown,
-        })
-    }
 }
 
 /// The data that one input can use, and the effects that it causes.

@@ -1,7 +1,7 @@
 //! A replica: the code that responds to requests for the partitions of one store.
 //!
 //! The replica checks the operations of clients (`Validate`), merges deltas, binds operations of
-//! clients without a session, and serves reads and scans. Together with its `Store` it is a *cell*.
+//! clients without a session, and serves reads and scans.
 //! The node changes the store, too (`store_mut`), but only between calls of the replica. So nothing
 //! comes between a check and its change, and no lock is needed.
 //! Shape: `handle_request` takes a `ReplicaRequest`, `stored` takes a completion of the storage
@@ -60,8 +60,8 @@ use self::backup::KeysRequest;
 use self::minter::Minter;
 use self::oversize::Oversize;
 use self::pages::RunningScan;
+pub(crate) use self::refills::REFILLS_BLOB;
 use self::refills::Refills;
-pub(crate) use self::refills::{DurableRefills, REFILLS_BLOB};
 use shoal_storage::{
     FeedId, LookupId, PersistId, RepairEvent, RowKey, ScanId, Store, StoreDone, StoreEffect,
     StoreEvent, StoreFailure, Visible, slowdown,
@@ -163,7 +163,7 @@ impl<T> IncomingRequest<T> {
     }
 }
 
-/// A cell: a store, and the requests that wait for it.
+/// A store, and the requests that wait for it.
 #[derive(Debug)]
 pub struct Replica<T> {
     store: Store,
@@ -200,7 +200,7 @@ pub struct Replica<T> {
 }
 
 impl<T: Clone> Replica<T> {
-    /// Creates a cell over an opened store. `process` is the random number of this process, and
+    /// Creates a replica over an opened store. `process` is the random number of this process, and
     /// `refills` the stored refill counts, if there are any.
     ///
     /// # Errors
@@ -242,10 +242,9 @@ impl<T: Clone> Replica<T> {
         })
     }
 
-    /// Makes this one of the `stores_count` cells of a node.
-    pub(crate) fn belong_to(&mut self, budget: &Budget, stores_count: usize) {
+    /// Lets the write queue report to the metrics of the tenants.
+    pub(crate) fn report_to(&mut self, budget: &Budget) {
         self.writes.meter = budget.meter();
-        self.last_space.stores_count = stores_count;
     }
 
     /// Returns whether a tenant has used its share of a scarce disk.

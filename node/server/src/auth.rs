@@ -16,12 +16,8 @@ pub mod jwks;
 mod jwt;
 pub(crate) mod origins;
 pub mod secret;
+pub(crate) mod signatures;
 mod signed;
-
-use std::net::IpAddr;
-use std::str::FromStr;
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use constant_time_eq::constant_time_eq_32;
 use ipnet::IpNet;
@@ -35,12 +31,14 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::CredentialId;
 use shoal_protocol::policy::Policy;
 use shoal_protocol::time::WallTime;
+use std::net::IpAddr;
+use std::str::FromStr;
+use std::sync::{Arc, OnceLock};
 
 use self::issued::IssuerLookup;
-use self::jwt::Jwt;
+use self::jwt::{CheckedSignature, Jwt};
 use self::secret::{ClusterSecret, ClusterSecrets};
 use crate::limits::connection_limit::{ClientKey, ConnectionPermit, network};
-use crate::limits::time_shares;
 
 /// Whether clients need an access token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,14 +115,22 @@ struct PresentedToken {
     address: Option<IpAddr>,
     /// The permit of the HTTP connection that presented the token.
     permit: Option<Arc<ConnectionPermit>>,
+    /// What `signatures` has found out.
+    signatures: OnceLock<Vec<CheckedSignature>>,
     verdict: OnceLock<Result<Arc<Principal>, RequestError>>,
 }
 
 impl PresentedCredentials {
     /// Creates credentials without an HTTP connection and without a session.
     pub(crate) fn new(token: Option<String>, is_private: bool, address: Option<IpAddr>) -> Self {
-        let shown =
-            PresentedToken { token, is_private, address, permit: None, verdict: OnceLock::new() };
+        let shown = PresentedToken {
+            token,
+            is_private,
+            address,
+            permit: None,
+            signatures: OnceLock::new(),
+            verdict: OnceLock::new(),
+        };
         Self { shown: Arc::new(shown), session: None }
     }
 
@@ -135,7 +141,14 @@ impl PresentedCredentials {
         is_private: bool,
     ) -> Self {
         let address = permit.as_ref().and_then(|permit| permit.address());
-        let shown = PresentedToken { token, is_private, address, permit, verdict: OnceLock::new() };
+        let shown = PresentedToken {
+            token,
+            is_private,
+            address,
+            permit,
+            signatures: OnceLock::new(),
+            verdict: OnceLock::new(),
+        };
         Self { shown: Arc::new(shown), session: None }
     }
 
@@ -176,16 +189,6 @@ impl PresentedCredentials {
                 .permit
                 .as_ref()
                 .map_or(ClientKey::Unauthenticated(None, 0), |permit| permit.unauthenticated()),
-        }
-    }
-
-    /// Charges the current task for a signature that the event loop will verify. Forged tokens
-    /// never come from the cache.
-    pub(crate) fn charge_verification(&self) {
-        if self.principal().is_none()
-            && self.shown.token.as_ref().is_some_and(|token| !token.starts_with(TOKEN_PREFIX))
-        {
-            time_shares::spend(VERIFICATION);
         }
     }
 
@@ -264,7 +267,8 @@ impl Authenticator {
 
         // A token without the prefix is an issued or a signed one.
         if !token.starts_with(TOKEN_PREFIX) {
-            let token = Jwt::read(token, now).map_err(refused)?;
+            let mut token = Jwt::read(token, now).map_err(refused)?;
+            token.checked = shown.signatures.get().map_or(&[], Vec::as_slice);
             if let Some(verdict) = issuers.recognize(&token, now) {
                 return verdict;
             }
@@ -307,8 +311,6 @@ pub fn principal_of(
     authenticator.recognize(&presented, credential, &mut IssuerLookup::new(policy, keys), now)
 }
 
-/// The time that is charged for reading a token and verifying its signature. Guess.
-const VERIFICATION: Duration = Duration::from_micros(200);
 /// Largest token that is verified, in bytes. Most proxies accept headers up to this length.
 const TOKEN_BYTES_MAX: usize = 8 << 10;
 

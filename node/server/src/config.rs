@@ -32,8 +32,6 @@ use crate::os::{disk, memory, private_files};
 use crate::tls::https_certificate::HttpsFiles;
 use crate::tls::{CertificateFiles, NodeIdentity, TlsError};
 use shoal_core::cluster::metadata::JoinMode;
-pub use shoal_core::node::WORKERS_COUNT_MAX;
-pub use shoal_storage::CELLS_COUNT_MAX;
 
 /// One layer of settings. A lower layer provides those that this one does not set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
@@ -108,14 +106,10 @@ pub struct Settings {
     /// nodes].
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub advertise_client: Option<Vec<String>>,
-    /// Number of stores that share the node's data, each with its own write-ahead log. It is fixed
-    /// when the data directory is created, and can be omitted later [default: 1].
+    /// Number of threads for connections, beside the main thread [default: 0 with fewer than four
+    /// processors, otherwise 2 to 4].
     #[arg(long, value_name = "COUNT")]
-    pub stores: Option<u8>,
-    /// Number of event loops, each on a thread of its own. Give a new node as many `stores`
-    /// [default: 1].
-    #[arg(long, value_name = "COUNT")]
-    pub processors: Option<u8>,
+    pub io_threads: Option<u8>,
     /// How long the node still serves after SIGTERM while `/readyz` fails, so that load balancers
     /// can leave it [default: 0].
     #[arg(long, value_name = "MS")]
@@ -260,8 +254,7 @@ impl Settings {
             from_snapshot: self.from_snapshot,
             advertise_peer: self.advertise_peer.unwrap_or_default(),
             advertise_client: self.advertise_client.unwrap_or_default(),
-            stores: self.stores,
-            processors: self.processors.unwrap_or(1),
+            io_threads: self.io_threads.unwrap_or_else(default_io_threads),
             shutdown_delay_ms: self.shutdown_delay_ms.unwrap_or(0),
             web: WebConfig {
                 dir: self.web_dir,
@@ -315,10 +308,9 @@ pub struct ServerConfig {
     pub advertise_peer: Vec<String>,
     /// Addresses (`host:port`) for clients; if there are none, those for nodes count.
     pub advertise_client: Vec<String>,
-    /// Number of stores; `None` keeps the number of the data directory, or creates one store.
-    pub stores: Option<u8>,
-    /// Number of event loops.
-    pub processors: u8,
+    /// Number of threads for connections, from 0 to [`IO_THREADS_MAX`]. With 0, the main thread
+    /// serves them.
+    pub io_threads: u8,
     /// How long a graceful stop keeps serving while the node is not ready.
     pub shutdown_delay_ms: u32,
     pub web: WebConfig,
@@ -375,11 +367,8 @@ impl ServerConfig {
                 return Err(ConfigError::Zero { setting });
             }
         }
-        if self.stores.is_some_and(|stores| !(1..=CELLS_COUNT_MAX).contains(&stores)) {
-            return Err(ConfigError::BadStores);
-        }
-        if !(1..=WORKERS_COUNT_MAX).contains(&self.processors) {
-            return Err(ConfigError::BadProcessors);
+        if self.io_threads > IO_THREADS_MAX {
+            return Err(ConfigError::TooManyIoThreads);
         }
 
         // Other machines may reach the node only if it has a secret and checks tokens.
@@ -480,6 +469,28 @@ const WEIGHT_DEFAULT: u32 = 100;
 const HOST_BYTES_MAX: usize = 255;
 /// Longest name of a node, zone or cluster in bytes. Names are part of every hello.
 const NAME_BYTES_MAX: usize = 64;
+
+/// Returns the number of I/O threads for the processors that this process may use. The standard
+/// library counts them by the affinity mask and the quota of the control group.
+fn default_io_threads() -> u8 {
+    let count = io_threads_for(std::thread::available_parallelism().map_or(1, usize::from));
+    // Only Linux spreads the packets of one port over several sockets.
+    if cfg!(target_os = "linux") { count } else { count.min(1) }
+}
+
+/// Leaves one processor to the main thread, and one to storage. More than four I/O threads would
+/// only wait for the main thread.
+const fn io_threads_for(processors_count: usize) -> u8 {
+    match processors_count {
+        0..=3 => 0,
+        4 => 2,
+        5 => 3,
+        _ => 4,
+    }
+}
+
+/// Most I/O threads of a node.
+pub const IO_THREADS_MAX: u8 = 16;
 
 #[cfg(test)]
 mod tests {

@@ -6,7 +6,7 @@
 //! Invariants: a connection without a WebSocket ends at most two minutes after its first byte or
 //! the end of its handshake (`secure`, `connection`), however slowly the other end sends or reads.
 //! It ends sooner if another connection takes its permit. Except for long work (`beside`), all code
-//! here runs on the thread of an event loop.
+//! here runs on the thread that has accepted the connection.
 
 mod api;
 mod beside;
@@ -57,6 +57,7 @@ pub use self::api::{JsonAction, JsonTransaction};
 use crate::auth::AccessConfig;
 use crate::auth::cache::MetadataCache;
 use crate::auth::origins::Origins;
+use crate::auth::signatures::SignatureChecker;
 use crate::config::ServerConfig;
 use crate::connection::event::{Event, EventSender};
 use crate::connection::links::serve_client;
@@ -67,6 +68,7 @@ use crate::os::clock::NodeTime;
 use crate::os::open_files::open_files_max;
 use crate::tls::web_certificate::WebCertificates;
 use commands::{CommandSender, RouteCommand};
+pub(crate) use connection::OpenConnections;
 pub(crate) use files::Files;
 pub(crate) use health::PREFIX;
 use lame_duck::LameDuck;
@@ -76,7 +78,7 @@ use middleware::Middleware;
 pub(crate) use routes::WEBTRANSPORT_PATH;
 use routes::{HttpConnection, Site};
 pub(crate) use secure::Secure;
-use shoal_core::node::WorkerId;
+use shoal_core::node::ConnectionId;
 
 /// The state that HTTP and WebTransport share.
 #[derive(Clone)]
@@ -85,6 +87,7 @@ pub(crate) struct Web {
     pub(crate) certificates: Arc<WebCertificates>,
     pub(crate) time: NodeTime,
     pub(crate) cache: Arc<MetadataCache>,
+    pub(crate) signatures: SignatureChecker,
     pub(crate) lame_duck: Arc<LameDuck>,
     /// The header `Shoal-Region`, if the node names a region.
     region: Option<axum::http::HeaderValue>,
@@ -93,10 +96,12 @@ pub(crate) struct Web {
 impl Web {
     pub(crate) fn new(config: &ServerConfig, certificates: Arc<WebCertificates>) -> Self {
         let own = config.advertise_client.iter().chain(&config.advertise_peer);
+        let time = NodeTime::default();
         Self {
             origins: Arc::new(Origins::new(config.web.origins.clone(), own)),
             certificates,
-            time: NodeTime::default(),
+            signatures: SignatureChecker::new(time.clone()),
+            time,
             cache: Arc::default(),
             lame_duck: Arc::new(LameDuck::new(Duration::from_millis(
                 config.shutdown_delay_ms.into(),
@@ -120,7 +125,7 @@ pub(crate) struct HttpSetup {
     pub(crate) data_dir: PathBuf,
 }
 
-/// What the HTTP servers of all event loops share.
+/// What the HTTP servers of all threads share.
 pub(crate) struct HttpServer {
     secure: Secure,
     access: Arc<AccessConfig>,
@@ -129,7 +134,7 @@ pub(crate) struct HttpServer {
     /// The permits for open sockets: more than both limits admit, because displaced connections
     /// take a moment to close.
     sockets: Arc<Semaphore>,
-    /// Each loop gets a copy with its own `commands`, `short_work` and `event_texts`.
+    /// Each thread gets a copy with its own `commands`, `short_work` and `event_texts`.
     site: Site,
     data_dir: PathBuf,
 }
@@ -163,18 +168,25 @@ impl HttpServer {
         Self { secure, access: Arc::new(access), limit, sockets, site, data_dir }
     }
 
-    /// Serves HTTP connections on this thread until the node ends.
-    pub(crate) fn serve(&self, listener: tokio::net::TcpListener, sender: EventSender) {
+    /// Serves HTTP connections on this thread until the node ends. The first thread also records
+    /// the history for the console.
+    pub(crate) fn serve(
+        &self,
+        listener: tokio::net::TcpListener,
+        sender: EventSender,
+        is_first: bool,
+    ) -> OpenConnections {
         let listener = CountingListener { listener, files: Arc::clone(&self.sockets) };
         let (commands, receiver) = CommandSender::new();
         let short_work = FairSlots::new(1);
         let event_texts = Arc::default();
         let site = Arc::new(Site { commands, short_work, event_texts, ..self.site.clone() });
-        if sender.worker == WorkerId::FIRST {
+        if is_first {
             spawn_local(history::record(Arc::clone(&site), self.data_dir.clone()));
         }
         let shares = Rc::clone(&sender.shares);
-        spawn_local(receive(receiver, sender));
+        spawn_local(sender.essential(receive(receiver, sender.clone())));
+        let open = OpenConnections::default();
         let secure = self.secure.clone();
         let access = Arc::clone(&self.access);
         let limit = self.limit.clone();
@@ -184,8 +196,10 @@ impl HttpServer {
             routes: Rc::new(Middleware::new(site)),
             limit,
             shares: Rc::clone(&shares),
+            open: open.clone(),
         };
-        shares.spawn(Payer::Listeners, accept(listener, acceptor));
+        shares.spawn(Payer::Listeners, sender.essential(accept(listener, acceptor)));
+        open
     }
 }
 
@@ -196,10 +210,11 @@ struct HttpAcceptor {
     routes: Rc<Middleware>,
     limit: ConnectionLimit,
     shares: Rc<TimeShares>,
+    open: OpenConnections,
 }
 
 async fn accept(listener: CountingListener, acceptor: HttpAcceptor) {
-    let HttpAcceptor { secure, access, routes, limit, shares } = acceptor;
+    let HttpAcceptor { secure, access, routes, limit, shares, open } = acceptor;
     loop {
         step().await;
         match listener.accept().await {
@@ -216,9 +231,10 @@ async fn accept(listener: CountingListener, acceptor: HttpAcceptor) {
                 };
                 let secure = secure.clone();
                 let routes = Rc::clone(&routes);
+                let open = open.clone();
                 let shares = Rc::clone(&shares);
                 spawn_local(async move {
-                    let conversation = pin!(converse(stream, link, &secure, routes));
+                    let conversation = pin!(converse(stream, link, &secure, routes, &open));
                     let is_known = || permit.tenant().is_some() || permit.address().is_some();
                     let payer = || if is_known() { permit.payer() } else { Payer::Proxies };
                     let conversation = shares.charge(payer, conversation);
@@ -243,10 +259,11 @@ async fn converse(
     link: HttpConnection,
     secure: &Secure,
     routes: Rc<Middleware>,
+    open: &OpenConnections,
 ) -> Result<(), Box<dyn Error>> {
     set_options(&SockRef::from(&stream.socket));
     let (stream, link) = secure.open(stream, link).await?;
-    connection::serve(stream, |request| routes.respond(&link, request)).await
+    connection::serve(stream, open, |request| routes.respond(&link, request)).await
 }
 
 fn set_options(socket: &SockRef<'_>) {
@@ -273,8 +290,9 @@ async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender:
                 }
             }
             RouteCommand::Request { credentials, call, name, reply_to } => {
+                let connection = ConnectionId(sender.next_id().0);
                 if sender
-                    .send(Event::Request { credentials, call: *call, name, reply_to })
+                    .send(Event::Request { connection, credentials, call: *call, name, reply_to })
                     .await
                     .is_err()
                 {

@@ -1,7 +1,7 @@
 //! The server: runs a node on a real machine, with the sockets, files, threads and clocks that
 //! cores must not use.
 //!
-//! Shape: connection tasks send their messages to an event loop. The loop turns them, the results
+//! Shape: connection tasks send their messages to the event loop. It turns them, the results
 //! of disk work and expired deadlines into `Input`s of `shoal_core::node::Node`, and performs the
 //! `Effect`s that come back. Begin with [`Server`]. [`testing::Cluster`] starts several servers
 //! inside a test.

@@ -1,4 +1,4 @@
-//! Dials other nodes, and keeps one outgoing connection of an event loop to every known node.
+//! Dials other nodes, and keeps one outgoing connection to every known node.
 //!
 //! Shape: one task for each seed finds the node at its addresses. One task for each known node
 //! keeps a link to it. Names are resolved again at each attempt, and all their addresses are tried,
@@ -16,7 +16,7 @@
 pub(crate) mod address_book;
 mod known;
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -38,7 +38,7 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
-use self::address_book::{AddressBook, Addresses};
+use self::address_book::AddressBook;
 use self::known::KnownPeer;
 pub(crate) use self::known::PeerContact;
 use crate::config::ADDRESSES_COUNT_MAX;
@@ -47,7 +47,7 @@ use crate::connection::event::{Event, EventSender};
 use crate::connection::gossip::{Opened, gossip};
 use crate::connection::links::{DialPurpose, call_peer};
 use crate::connection::outbox::LinkEnd;
-use crate::quic::endpoint::{self, DialerSides};
+use crate::quic::endpoint::DialerSides;
 use crate::tls::{NODE_SERVER_NAME, PeerIdentity, untrusted};
 
 /// The known nodes, and what is needed to dial them.
@@ -55,20 +55,14 @@ pub(crate) struct PeerLinks {
     dialer: Dialer,
     own: NodeId,
     known: BTreeMap<NodeId, Rc<KnownPeer>>,
-    /// Only the first loop keeps it.
-    book: Option<AddressBook>,
+    book: AddressBook,
     rng: ChaCha8Rng,
 }
 
 impl PeerLinks {
-    /// Begins to keep links to the nodes that were `remembered` in the address book.
-    pub(crate) fn new(
-        dialer: Dialer,
-        own: NodeId,
-        seed: [u8; 32],
-        remembered: Addresses,
-        book: Option<AddressBook>,
-    ) -> Self {
+    /// Begins to keep links to the nodes that the address book remembers.
+    pub(crate) fn new(dialer: Dialer, own: NodeId, seed: [u8; 32], book: AddressBook) -> Self {
+        let remembered = book.known().clone();
         let known = BTreeMap::new();
         let rng = ChaCha8Rng::from_seed(seed);
         let mut peers = Self { dialer, own, known, book, rng };
@@ -83,7 +77,7 @@ impl PeerLinks {
     pub(crate) fn find(&mut self, seed: String) {
         let dialer = self.dialer.clone();
         let waits = self.waits();
-        spawn_local(find(dialer, seed, waits));
+        spawn_local(self.dialer.sender.essential(find(dialer, seed, waits)));
     }
 
     /// Notes the description of a node. Begins to keep a link to it, or dials it at once if there
@@ -93,12 +87,10 @@ impl PeerLinks {
             return;
         }
         let known = self.know(member.node);
-        if known.learn(member, contact) && self.book.is_some() {
+        if known.learn(member, contact) {
             info!(node = %member.node, name = member.name, addresses = ?member.advertise_peer, "found a node");
         }
-        if let Some(book) = &mut self.book {
-            book.note(member.node, known.addresses());
-        }
+        self.book.note(member.node, known.addresses());
     }
 
     /// Returns the entry of a node. If it is new, begins to keep a link to the node.
@@ -110,15 +102,18 @@ impl PeerLinks {
         self.known.insert(node, Rc::clone(&known));
         let dialer = self.dialer.clone();
         let waits = self.waits();
-        spawn_local(keep(dialer, node, Rc::clone(&known), waits));
+        spawn_local(self.dialer.sender.essential(keep(dialer, node, Rc::clone(&known), waits)));
         known
     }
 
-    /// Opens a gossip connection to a node. The event loop learns the result by an event. Returns
-    /// `false` if the node is unknown.
-    pub(crate) fn dial_for_gossip(&self, node: NodeId) -> bool {
-        let known = self.known.get(&node).map(Rc::clone);
-        known.map(|known| spawn_local(dial_for_gossip(self.dialer.clone(), node, known))).is_some()
+    /// Opens a gossip connection to a node. The event loop learns the result by an event.
+    pub(crate) fn dial_for_gossip(&self, node: NodeId) {
+        match self.known.get(&node) {
+            Some(known) => {
+                _ = spawn_local(dial_for_gossip(self.dialer.clone(), node, Rc::clone(known)))
+            }
+            None => self.dialer.sender.with_priority().send_soon(Event::GossipUnreachable { node }),
+        }
     }
 
     /// Dials all nodes without a link now.
@@ -133,9 +128,9 @@ impl PeerLinks {
         self.dialer.sides.replace(sides);
     }
 
-    /// Returns the endpoints from which this loop dials.
-    pub(crate) fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
-        self.known.values().filter_map(|known| known.endpoint.get()).chain([&self.dialer.endpoint])
+    /// Returns the endpoint from which this node dials.
+    pub(crate) const fn endpoint(&self) -> &Endpoint {
+        &self.dialer.endpoint
     }
 
     /// Stops dialing.
@@ -157,9 +152,7 @@ async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
         let mut failure =
             addresses.is_empty().then(|| "its name does not resolve to an address".to_owned());
         for address in addresses {
-            let end = dialer
-                .dial(&dialer.endpoint, address, DialPurpose::Find { seed: seed.clone() })
-                .await;
+            let end = dialer.dial(address, DialPurpose::Find { seed: seed.clone() }).await;
             debug!(seed, %address, %end, "seed lookup ended");
             if matches!(end, LinkEnd::Closed) {
                 told = None;
@@ -190,10 +183,8 @@ async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
 async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>) {
     let side = dialer.sides.borrow().gossip.clone();
     let mut used = Vec::new();
-    while let Some(connection) = reach(node, &known, &mut used, |address| {
-        dialer.connect(&dialer.endpoint, side.clone(), address)
-    })
-    .await
+    while let Some(connection) =
+        reach(node, &known, &mut used, |address| dialer.connect(side.clone(), address)).await
     {
         let (was_up, end) = dialer.gossip(&connection, node).await;
         debug!(%node, address = %connection.remote_address(), %end, "gossip connection ended");
@@ -202,24 +193,18 @@ async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>) {
         }
     }
     // The send fails only if the node is stopping, which needs no handling.
-    let _ = dialer.sender.send(Event::GossipUnreachable { node }).await;
+    let _ = dialer.sender.with_priority().send(Event::GossipUnreachable { node }).await;
 }
 
 /// Keeps a link to a node: dials again whenever an attempt fails or the link ends.
 async fn keep(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>, mut waits: Waits) {
-    let connect = |address| {
-        dialer.connect(
-            known.endpoint.get().unwrap_or(&dialer.endpoint),
-            dialer.peer_side(),
-            address,
-        )
-    };
+    let connect = |address| dialer.connect(dialer.peer_side(), address);
     loop {
         let mut used = Vec::new();
         while let Some(connection) = reach(node, &known, &mut used, connect).await {
             let began = tokio::time::Instant::now();
             let address = connection.remote_address();
-            let end = dialer.link(connection, node, &known.endpoint).await;
+            let end = dialer.call(connection, DialPurpose::Link { node }).await;
             debug!(%node, %address, %end, "link ended");
             known.complaint.borrow_mut().note(&address.to_string(), &end);
             if began.elapsed() > WAIT_MAX {
@@ -318,7 +303,6 @@ impl Dialer {
 
     async fn connect(
         &self,
-        from: &Endpoint,
         side: ClientConfig,
         address: SocketAddr,
     ) -> Result<Connection, LinkEnd> {
@@ -327,7 +311,7 @@ impl Dialer {
         }
         match timeout(
             DIAL_WITHIN,
-            from.connect_with(side, address, NODE_SERVER_NAME).map_err(failed)?,
+            self.endpoint.connect_with(side, address, NODE_SERVER_NAME).map_err(failed)?,
         )
         .await
         {
@@ -337,34 +321,8 @@ impl Dialer {
         }
     }
 
-    /// Runs a link to the node's loop with the same index, until it ends. That node's kernel
-    /// chooses the loop by a hash of both addresses, so this dials from one port after the other
-    /// (docs/decisions/0080).
-    async fn link(&self, first: Connection, node: NodeId, own: &OnceCell<Endpoint>) -> LinkEnd {
-        let address = first.remote_address();
-        let mut misses_count = 0;
-        let mut end = self.call(first, DialPurpose::Link { node, misses_count }).await;
-        while matches!(end, LinkEnd::OtherLoop) {
-            // Without a further socket, any loop will do.
-            misses_count = self.change_port(own).map_or(u32::MAX, |()| misses_count + 1);
-            let from = own.get().unwrap_or(&self.endpoint);
-            end = self.dial(from, address, DialPurpose::Link { node, misses_count }).await;
-        }
-        end
-    }
-
-    fn change_port(&self, own: &OnceCell<Endpoint>) -> std::io::Result<()> {
-        let mut any_port = self.endpoint.local_addr()?;
-        any_port.set_port(0);
-        let socket = endpoint::bind(any_port, false)?;
-        match own.get() {
-            Some(endpoint) => endpoint.rebind(socket),
-            None => endpoint::open_ephemeral(socket).map(|endpoint| drop(own.set(endpoint))),
-        }
-    }
-
-    async fn dial(&self, from: &Endpoint, address: SocketAddr, purpose: DialPurpose) -> LinkEnd {
-        match self.connect(from, self.peer_side(), address).await {
+    async fn dial(&self, address: SocketAddr, purpose: DialPurpose) -> LinkEnd {
+        match self.connect(self.peer_side(), address).await {
             Ok(connection) => self.call(connection, purpose).await,
             Err(end) => end,
         }
@@ -418,7 +376,6 @@ impl Complaint {
             | LinkEnd::Failed(_)
             | LinkEnd::GoodbyeSaid
             | LinkEnd::Dropped
-            | LinkEnd::OtherLoop
             | LinkEnd::SlowReader { .. }
             | LinkEnd::StalledReader { .. }
             | LinkEnd::Stopping => false,

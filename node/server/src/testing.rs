@@ -127,19 +127,18 @@ impl Cluster {
     /// # Errors
     /// `ClusterError`.
     pub async fn start_with(count: u16, limits: ServerLimits) -> Result<Self, ClusterError> {
-        Self::start_nodes(count, limits, 1).await
+        Self::start_nodes(count, limits, 0).await
     }
 
-    /// Starts `count` nodes that each have this number of processors and of stores, and waits until
-    /// they serve.
+    /// Starts `count` nodes that each have this number of I/O threads, and waits until they serve.
     ///
     /// # Errors
     /// `ClusterError`.
-    pub async fn start_on_processors(count: u16, processors: u8) -> Result<Self, ClusterError> {
+    pub async fn start_with_io_threads(count: u16, io_threads: u8) -> Result<Self, ClusterError> {
         Self::start_nodes(
             count,
             ServerLimits { disk: small_disk(), ..ServerLimits::default() },
-            processors,
+            io_threads,
         )
         .await
     }
@@ -147,7 +146,7 @@ impl Cluster {
     async fn start_nodes(
         count: u16,
         limits: ServerLimits,
-        processors: u8,
+        io_threads: u8,
     ) -> Result<Self, ClusterError> {
         let data = TempDir::new()?;
         let mut sockets = Vec::new();
@@ -176,8 +175,7 @@ impl Cluster {
             from_snapshot: false,
             advertise_peer: Vec::new(),
             advertise_client: Vec::new(),
-            stores: Some(processors),
-            processors,
+            io_threads,
             shutdown_delay_ms: 0,
             web: WebConfig::default(),
             access: AccessConfig::open(),

@@ -1,18 +1,15 @@
-//! `shoal store`: inspects the data directory of a stopped node, with all of its stores, the home
-//! store first.
+//! `shoal store`: inspects the data directory of a stopped node.
 
 mod export;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde_json::{Value, json};
 use shoal_server::StartError;
 use shoal_server::os::disk::DirectoryDisk;
-use shoal_storage::CellPlace;
-use shoal_storage::engine::cells::{directory, directory_name};
 use shoal_storage::engine::damage;
 use shoal_storage::engine::inspect::{
-    FileSize, IdentityReport, Inspection, StoppedStore, Verification, cell_place,
+    FileSize, IdentityReport, Inspection, StoppedStore, Verification,
 };
 use shoal_storage::engine::wal::{SegmentInfo, SegmentState};
 use shoal_storage::engine::{META_FILE, OpenError, WalMode, set_aside};
@@ -31,8 +28,7 @@ pub(crate) enum Command {
     /// Print the records of a keyspace for `shoal import`, also from files that a running node has
     /// set aside.
     Export(export::ExportArgs),
-    /// Move the files of all stores into `set-aside-N`, so that the node starts empty and catches
-    /// up.
+    /// Move the files into `set-aside-N`, so that the node starts empty and catches up.
     SetAside(Args),
 }
 
@@ -52,25 +48,22 @@ pub(crate) fn run(command: Command, out: &mut Output) -> Result<(), Failure> {
         return Err(Failure::file(data_dir, &std::io::ErrorKind::NotFound.into()));
     }
     report_panics_as_damage(data_dir.clone());
-    let home = DirectoryDisk::open(data_dir).map_err(refused)?;
-    let stores = || disks(&home, data_dir).map_err(refused);
+    let disk = DirectoryDisk::open(data_dir).map_err(refused)?;
     match &command {
-        Command::Inspect(_) => inspect(&stores()?, out, refused),
-        Command::Verify(_) => verify(&stores()?, out, refused),
-        Command::Export(args) => export::run(args, &stores()?, out, refused),
+        Command::Inspect(_) => inspect(&disk, out, refused),
+        Command::Verify(_) => verify(&disk, out, refused),
+        Command::Export(args) => export::run(args, &disk, out, refused),
         Command::SetAside(_) => {
-            if !data_dir.join(META_FILE).exists()
-                || cell_place(&home).is_ok_and(|place| !place.cell.is_home())
-            {
+            if !data_dir.join(META_FILE).exists() {
                 let failure = Failure::new(
                     DATA_DIR,
-                    format!("{} is not a whole data directory", data_dir.display()),
+                    format!("{} is not a data directory", data_dir.display()),
                 );
                 return Err(
                     failure.hint("mount its disk, or start the node with an empty directory")
                 );
             }
-            let moved = move_aside(&home).map_err(refused)?;
+            let moved = move_aside(&disk).map_err(refused)?;
             let directory = data_dir.join(moved).display().to_string();
             if out.is_json() {
                 out.document(&json!({ "directory": directory }))
@@ -98,81 +91,49 @@ fn report_panics_as_damage(data_dir: PathBuf) {
     }));
 }
 
-/// Sets the files of all stores aside, and returns the name of their directory.
-fn move_aside(home: &DirectoryDisk) -> Result<String, OpenError> {
+/// Sets the files aside, and returns the name of their directory.
+fn move_aside(disk: &DirectoryDisk) -> Result<String, OpenError> {
     let failed = |error: std::io::Error| OpenError::Disk(error.into());
-    let earlier = set_aside::numbers(home).map_err(failed)?;
+    let earlier = set_aside::numbers(disk).map_err(failed)?;
     // The node may have begun a move itself.
-    set_aside::finish(home).map_err(failed)?;
-    if set_aside::numbers(home).map_err(failed)? == earlier {
-        set_aside::begin(home, None)?;
-        set_aside::finish(home).map_err(failed)?;
+    set_aside::finish(disk).map_err(failed)?;
+    if set_aside::numbers(disk).map_err(failed)? == earlier {
+        set_aside::begin(disk, None)?;
+        set_aside::finish(disk).map_err(failed)?;
     }
-    let new = set_aside::numbers(home)
+    let new = set_aside::numbers(disk)
         .map_err(failed)?
         .into_iter()
         .find(|number| !earlier.contains(number));
     Ok(new.map(set_aside::name).unwrap_or_default())
 }
 
-/// Returns the directory of each store. If `home` is not the home store's directory but another
-/// store's, returns only that.
-fn disks(home: &DirectoryDisk, path: &Path) -> Result<Vec<DirectoryDisk>, OpenError> {
-    let CellPlace { cell, count } = cell_place(home)?;
-    if !cell.is_home() {
-        return Ok(vec![home.clone()]);
-    }
-    let disk = |place: CellPlace| {
-        // Each store sets its files aside within its own directory.
-        let set_aside = path
-            .with_file_name(directory_name(place.cell))
-            .join(path.file_name().unwrap_or_default());
-        if place.cell.is_home() {
-            Ok(home.clone())
-        } else if set_aside.is_dir() {
-            DirectoryDisk::open(set_aside)
-        } else {
-            directory(home, place.cell)
-        }
-    };
-    CellPlace::all(count).map(disk).collect()
-}
-
 fn inspect(
-    disks: &[DirectoryDisk],
+    disk: &DirectoryDisk,
     out: &mut Output,
     refused: impl Fn(OpenError) -> Failure,
 ) -> Result<(), Failure> {
-    let mut stores = Vec::new();
-    for disk in disks {
-        let store = StoppedStore::open(disk).map_err(&refused)?;
-        stores.push((store.identity, store.inspect().map_err(&refused)?));
-    }
-    let Some((home, _)) = stores.first() else { return Ok(()) };
-    let cluster = home.cluster.map(|cluster| cluster.to_string());
+    let store = StoppedStore::open(disk).map_err(&refused)?;
+    let inspection = store.inspect().map_err(&refused)?;
     if out.is_json() {
-        return out.document(&json!({
-            "node": home.node.to_string(),
-            "cluster": cluster,
-            "format": home.format,
-            "stores": stores.iter().map(|(identity, inspection)| document(identity, inspection)).collect::<Vec<_>>(),
-        }));
+        out.document(&document(&store.identity, &inspection))
+    } else {
+        print(&store.identity, &inspection, out)
     }
-    out.line(format_args!("node         {}", home.node))?;
-    out.line(format_args!("cluster      {}", cluster.as_deref().unwrap_or("none")))?;
-    out.line(format_args!("format       {}", home.format))?;
-    stores.iter().try_for_each(|(identity, inspection)| print(identity, inspection, out))
 }
 
 fn document(identity: &IdentityReport, inspection: &Inspection) -> Value {
-    let files = inspection.files.iter().map(|FileSize { name, bytes, allocated_bytes }| { json!({ "name": path(identity, name), "bytes": bytes, "allocated_bytes": allocated_bytes }) });
+    let files = inspection.files.iter().map(|FileSize { name, bytes, allocated_bytes }| { json!({ "name": name, "bytes": bytes, "allocated_bytes": allocated_bytes }) });
     json!({
+        "node": identity.node.to_string(),
+        "cluster": identity.cluster.map(|cluster| cluster.to_string()),
+        "format": identity.format,
         "incarnation": identity.leases.incarnation.to_string(),
         "files": files.collect::<Vec<_>>(),
         "wal": {
             "mode": wal_mode(inspection.wal_mode),
             "records": inspection.wal_records_count,
-            "segments": inspection.segments.iter().map(|info| segment(identity, info)).collect::<Vec<_>>(),
+            "segments": inspection.segments.iter().map(segment).collect::<Vec<_>>(),
         },
         "replay_from": inspection.at.replay_from.0,
         "plain_bytes": inspection.plain_bytes,
@@ -190,7 +151,10 @@ fn print(
     inspection: &Inspection,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    out.line(format_args!("store        {}", identity.place))?;
+    let cluster = identity.cluster.map(|cluster| cluster.to_string());
+    out.line(format_args!("node         {}", identity.node))?;
+    out.line(format_args!("cluster      {}", cluster.as_deref().unwrap_or("none")))?;
+    out.line(format_args!("format       {}", identity.format))?;
     out.line(format_args!("incarnation  {}", identity.leases.incarnation))?;
     out.line(format_args!(
         "bytes        {} plain, {} stored",
@@ -217,7 +181,7 @@ fn print(
             .map(|(first, last)| format!("{}..{}", first.0, last.0));
         let state = segment.map_or("", |segment| state(segment.state));
         files.push(vec![
-            path(identity, name),
+            name.clone(),
             bytes.to_string(),
             allocated_bytes.to_string(),
             state.to_owned(),
@@ -227,20 +191,14 @@ fn print(
     out.table(&files)
 }
 
-fn segment(identity: &IdentityReport, segment: &SegmentInfo) -> Value {
+fn segment(segment: &SegmentInfo) -> Value {
     json!({
-        "name": path(identity, &segment.name),
+        "name": segment.name,
         "bytes": segment.bytes,
         "epoch": segment.epoch,
         "state": state(segment.state),
         "lsns": segment.records.map(|(first, last)| [first.0, last.0]),
     })
-}
-
-/// Returns a file's path relative to the data directory.
-fn path(identity: &IdentityReport, name: &str) -> String {
-    let cell = identity.place.cell;
-    if cell.is_home() { name.to_owned() } else { format!("{}/{name}", directory_name(cell)) }
 }
 
 const fn wal_mode(mode: WalMode) -> &'static str {
@@ -259,47 +217,35 @@ const fn state(state: SegmentState) -> &'static str {
     }
 }
 
-/// Checks every store.
+/// Reads and checks all data.
 fn verify(
-    disks: &[DirectoryDisk],
+    disk: &DirectoryDisk,
     out: &mut Output,
     refused: impl Fn(OpenError) -> Failure,
 ) -> Result<(), Failure> {
-    let mut found = Vec::new();
-    let mut damaged_file = None;
-    for disk in disks {
-        let pages = match StoppedStore::check_pages(disk) {
-            Ok(()) => None,
-            Err(error @ OpenError::Damaged { .. }) => Some(error),
-            Err(error) => return Err(refused(error)),
-        };
-        let store = StoppedStore::open(disk).map_err(&refused)?;
-        let bar = progress::count();
-        let verified = store.verify(&mut |_, partitions_count| {
-            bar.set_length(partitions_count as u64);
-            bar.inc(1);
-        });
-        bar.finish_and_clear();
-        let identity = store.identity;
-        if let Some(error) = pages {
-            damaged_file.get_or_insert_with(|| format!("store {}: {error}", identity.place));
-            // redb commits when it closes a file, and can abort on a damaged one.
-            std::mem::forget(store);
-        }
-        found.push((identity, verified.map_err(&refused)?));
+    let damaged_file = match StoppedStore::check_pages(disk) {
+        Ok(()) => None,
+        Err(error @ OpenError::Damaged { .. }) => Some(error.to_string()),
+        Err(error) => return Err(refused(error)),
+    };
+    let store = StoppedStore::open(disk).map_err(&refused)?;
+    let bar = progress::count();
+    let verified = store.verify(&mut |_, partitions_count| {
+        bar.set_length(partitions_count as u64);
+        bar.inc(1);
+    });
+    bar.finish_and_clear();
+    if damaged_file.is_some() {
+        // redb commits when it closes a file, and can abort on a damaged one.
+        std::mem::forget(store);
     }
+    let found = verified.map_err(&refused)?;
 
-    let first_damage =
-        found.iter().find_map(|(identity, found)| first_damage(identity, found)).or(damaged_file);
+    let first_damage = found.first_damage().or(damaged_file);
     if out.is_json() {
-        out.document(&json!({
-            "stores": found.iter().map(|(_, found)| verdict(found)).collect::<Vec<_>>(),
-            "first_damage": first_damage,
-        }))?;
+        out.document(&verdict(&found, first_damage.as_deref()))?;
     } else {
-        for (identity, found) in &found {
-            print_verdict(identity, found, out)?;
-        }
+        print_verdict(&found, out)?;
     }
 
     match first_damage {
@@ -309,13 +255,7 @@ fn verify(
     }
 }
 
-fn first_damage(identity: &IdentityReport, found: &Verification) -> Option<String> {
-    let damage = found.first_damage()?;
-    let place = identity.place;
-    Some(if place.count == 1 { damage } else { format!("store {place}: {damage}") })
-}
-
-fn verdict(found: &Verification) -> Value {
+fn verdict(found: &Verification, first_damage: Option<&str>) -> Value {
     let rows = &found.rows;
     json!({
         "rows": rows.rows,
@@ -327,17 +267,13 @@ fn verdict(found: &Verification) -> Value {
         "feed_wrong": rows.feed_missing,
         "wal_records": found.wal_records_count,
         "wal_damage": found.wal_damage.len() as u64 + found.wal_records_wrong,
+        "first_damage": first_damage,
     })
 }
 
-fn print_verdict(
-    identity: &IdentityReport,
-    found: &Verification,
-    out: &mut Output,
-) -> Result<(), Failure> {
+fn print_verdict(found: &Verification, out: &mut Output) -> Result<(), Failure> {
     let rows = &found.rows;
     let damaged = rows.damaged_rows.len();
-    out.line(format_args!("store    {}", identity.place))?;
     out.line(format_args!(
         "rows     {} ({} bytes), {damaged} damaged",
         rows.rows, rows.rows_bytes

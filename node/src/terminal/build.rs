@@ -12,7 +12,7 @@ pub(crate) fn warn_if_debug() {
 /// The text of the warning; `None` in a release build.
 pub(crate) const DEBUG_WARNING: Option<&str> = if cfg!(debug_assertions) {
     Some(
-        "this debug build is not for measurements or production; use `cargo install --locked --path node`",
+        "this debug build is not for measurements or production; use `cargo install --locked --path node --features jemalloc`",
     )
 } else {
     None

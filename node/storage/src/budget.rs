@@ -14,13 +14,6 @@ pub struct StoreBudget {
 }
 
 impl StoreBudget {
-    /// Divides the limits among `count` stores.
-    #[must_use]
-    pub fn shared_by(self, count: u8) -> Self {
-        let share = |whole: usize| (whole / usize::from(count.max(1))).max(1);
-        Self { bytes: share(self.bytes), wal_bytes: share(self.wal_bytes) }
-    }
-
     /// Size at which the active memtable is frozen. A larger memtable writes fewer pages per row.
     pub(crate) const fn memtable_bytes_max(self) -> usize {
         self.bytes / 8 * 5

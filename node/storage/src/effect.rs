@@ -1,7 +1,7 @@
 //! Messages of a store: effects to its engine, completions from it, and events for the replica.
 //!
-//! Rule: each effect belongs to an I/O thread. An I/O thread performs its effects in order; the I/O
-//! threads work in parallel. Completions of one kind arrive in the order of their effects.
+//! Rule: each effect belongs to a storage thread. An storage thread performs its effects in order;
+//! the I/O threads work in parallel. Completions of one kind arrive in the order of their effects.
 //! Completions of different kinds may arrive in any order and with any delay. Reads are the
 //! exception: they are performed and completed in any order. Each sees at least the commits that
 //! were reported before it was requested.
@@ -34,14 +34,14 @@ use crate::rowset::{
 };
 use crate::tree::Quarantine;
 
-/// Work for the engine, grouped by I/O thread.
+/// Work for the engine, grouped by storage thread.
 #[derive(Clone, Debug)]
 pub enum StoreEffect {
-    /// Work of the I/O thread that writes the WAL and the meta file.
+    /// Work of the storage thread that writes the WAL and the meta file.
     Wal(WalEffect),
-    /// Work of the I/O thread that writes rows.
+    /// Work of the storage thread that writes rows.
     Rows(RowsEffect),
-    /// Work of the I/O thread that reads rows.
+    /// Work of the storage thread that reads rows.
     Reads(ReadEffect),
     /// For the owner of the engine: drop the failed engine and all its pending effects, and open
     /// another one, until that succeeds. `Reopened` follows.

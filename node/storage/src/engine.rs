@@ -4,25 +4,24 @@
 //! Shape: the files are `wal-*` (every change is synced here first), `rows*.redb` (rows, digests,
 //! change feed) and `meta.redb` (identity, leases, blobs). All `Append`s of one call become one
 //! group of the WAL (group commit). A `Flush` joins a frozen memtable into the rows in sorted
-//! chunks. The work is divided into three I/O threads, which the host runs in separate threads.
+//! chunks. The work is divided into three storage threads, which the host runs in separate threads.
 //! Source: docs/design/storage.md.
 //! Invariants: every value is sealed by `row` and checked when read; redb runs under
-//! `catch_unwind`; after the first error or panic in an I/O thread, the engine must be opened
+//! `catch_unwind`; after the first error or panic in a storage thread, the engine must be opened
 //! again; everything reported as done stays done.
 
-pub mod cells;
 pub mod damage;
 mod disk;
 mod doubts;
 mod free_space;
 mod held;
 pub mod inspect;
-mod io_threads;
 mod meta;
 mod open;
 pub mod read_ahead;
 mod rows;
 pub mod set_aside;
+mod threads;
 pub mod wal;
 
 use std::any::Any;
@@ -33,10 +32,10 @@ use crate::effect::{StoreDone, StoreEffect, StoreFailure};
 
 pub use disk::{Disk, WalMode};
 pub use doubts::FileDoubts;
-pub use io_threads::{IoThread, ReadThread, Rest, RowsThread, WalThread};
 pub use open::{Doubt, FEED_BYTES_MIN, META_FILE, OpenError, OpenOptions, check_format};
+pub use threads::{ReadThread, Rest, RowsThread, StorageThread, WalThread};
 
-/// An open store, as its I/O threads.
+/// An open store, as its storage threads.
 #[derive(Debug)]
 pub struct Engine<D: Disk> {
     pub wal: WalThread<D>,
@@ -46,9 +45,9 @@ pub struct Engine<D: Disk> {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Performs `effects`, I/O thread by I/O thread, and returns the completions. `Failed` is
-    /// always the last completion; after it, the engine performs nothing. The store then asks for
-    /// `Reopen`: the engine's owner must drop it and open another one.
+    /// Performs `effects`, storage thread by storage thread, and returns the completions. `Failed`
+    /// is always the last completion; after it, the engine performs nothing. The store then asks
+    /// for `Reopen`: the engine's owner must drop it and open another one.
     pub fn perform(&mut self, effects: Vec<StoreEffect>) -> Vec<StoreDone> {
         let mut wal = Vec::new();
         let mut rows = Vec::new();
@@ -76,7 +75,7 @@ impl<D: Disk> Engine<D> {
         done
     }
 
-    /// Returns the I/O threads, so that they can run in parallel.
+    /// Returns the storage threads, so that they can run in parallel.
     #[must_use]
     pub fn into_io_threads(self) -> (WalThread<D>, RowsThread, ReadThread) {
         (self.wal, self.rows, self.reads)

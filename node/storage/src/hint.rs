@@ -1,11 +1,10 @@
 //! Storage for hinted handoff: hints are the writes that a node keeps for other nodes. They are
-//! rows of the same stores, in places that no keyspace uses.
+//! rows of the same store, in places that no keyspace uses.
 //!
 //! Shape: a hint for an object in partition (n, r, w, index) is in partition (n | 0x80, r, w,
 //! index). The target node's id takes the place of the keyspace id, and the real keyspace id (8
 //! bytes, big-endian) stands before the collection. So deltas of one object for one node are
-//! joined; all hints for one node and partition form one extent; and they are in the same cell as
-//! the partition.
+//! joined, and all hints for one node and partition form one extent.
 //! Invariants: a replication class has at most 15 replicas, so these places contain only hints.
 //! Only this file converts between node ids and keyspace ids.
 

@@ -1,4 +1,4 @@
-//! Storage of one cell: its objects, in memory and on disk.
+//! Storage of one node: its objects, in memory and on disk.
 //!
 //! `Store` is the core without I/O: memtables, object cache, WAL sequence numbers (lsns), leases.
 //! It says what to write and read (`StoreEffect`) and is told when that is done (`StoreDone`).
@@ -25,7 +25,6 @@
 //!   reopened and its WAL replayed.
 
 mod budget;
-mod cell;
 mod effect;
 pub mod engine;
 mod feed;
@@ -71,7 +70,6 @@ use read::loads::Loads;
 use read::scan::Scans;
 
 pub use budget::{PRESSURE_CEILING, PRESSURE_FULL, StoreBudget, slowdown};
-pub use cell::{CELLS_COUNT_MAX, CellId, CellPlace};
 pub use effect::{
     DiskSpace, FeedContent, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, PersistId,
     ReadEffect, Recovered, RepairEvent, RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow,

@@ -11,8 +11,6 @@ use crate::layout::StoreMark;
 pub struct Applied {
     /// Store of the responding replica that has the data.
     pub store: StoreGeneration,
-    /// Number of that store on its node.
-    pub cell: u8,
     /// Position in the store's change feed: the delta is there at this lsn or later.
     pub lsn: Lsn,
     /// The newest store generation that this replica knows of each other holder of the partition,

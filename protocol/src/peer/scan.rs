@@ -14,7 +14,7 @@ use crate::index::PeerLookup;
 pub enum ListRequest {
     /// As `ReplicaRequest::Scan`.
     Scan(Box<PeerScan>),
-    /// As `ReplicaRequest::Lookup`, but its partitions can lie in several stores.
+    /// As `ReplicaRequest::Lookup`, but with any number of partitions.
     Lookup(Box<PeerLookup>),
 }
 

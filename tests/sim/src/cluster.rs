@@ -95,8 +95,6 @@ pub struct Options {
     pub story: Option<&'static Story>,
     /// Whether collections and keys are watched.
     pub watches: bool,
-    /// Whether each node has several workers, whose messages to each other take time.
-    pub workers: bool,
     /// Whether requests belong to several tenants and take time, so that they wait in queues.
     pub tenants: bool,
 }
@@ -180,10 +178,6 @@ impl Sim {
         }
         if options.transactions {
             scenario = Scenario::of_transactions(seed, &mut dice, options);
-        }
-        if options.workers {
-            scenario.workers = dice.pick(&[2, 3, 4]);
-            scenario.stores = dice.pick(&[1, 2, 3, 4]);
         }
         if let Some(story) = options.story {
             story.set(&mut scenario);

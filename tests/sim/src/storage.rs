@@ -25,7 +25,7 @@ use shoal_storage::engine::wal::WalOptions;
 use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions};
 use shoal_storage::invariants::Violation;
 use shoal_storage::{
-    CellPlace, LwwKeyspaces, PersistId, Recovered, RowKey, ScanPage, Store, StoreBudget, StoreDone,
+    LwwKeyspaces, PersistId, Recovered, RowKey, ScanPage, Store, StoreBudget, StoreDone,
     StoreEffect, StoreEvent, StoreFailure, Visible,
 };
 
@@ -41,7 +41,6 @@ pub fn options() -> OpenOptions {
     OpenOptions {
         node: NodeId(5),
         cluster: None,
-        place: CellPlace::ALONE,
         incarnation: Actor::incarnation(77),
         cache_bytes: 1 << 20,
         wal: WalOptions { segment_bytes: 32 << 10, secret: 0 },

@@ -48,7 +48,7 @@ impl LeakyBucket {
     }
 
     pub(crate) fn leak(&mut self, now: Instant) {
-        // The event loops of a node read the clock at different moments.
+        // The threads of a node read the clock at different moments.
         self.free = self.free_at(now);
         self.leaked_at = self.leaked_at.max(now);
     }

@@ -1,4 +1,4 @@
-//! The CPU queue: shares the time of one event loop among tenants.
+//! The CPU queue: shares the time of the event loop among tenants.
 //!
 //! Shape: work runs when it arrives, as long as nothing waits and the loop iteration has time left.
 //! Otherwise it stays in the `Backlog` of its module, and its tenant gets a ticket for that module
@@ -19,7 +19,7 @@ use shoal_storage::invariants::{Violation, ensure};
 
 use super::{FairQueue, Meter, Used};
 
-/// The tickets of one event loop. `S` names a module in which work can wait.
+/// The tickets of the event loop. `S` names a module in which work can wait.
 #[derive(Debug)]
 pub(crate) struct CpuQueue<S> {
     tickets: FairQueue<S>,

@@ -1,7 +1,7 @@
 //! What each credential uses of a node, and the quotas that limit it.
 //!
 //! Shape: the accounts of all subjects of a credential share one `CredentialAccount`, across the
-//! event loops. Work that has a tenant but no account, such as that of a replica, reports through a
+//! threads. Work that has a tenant but no account, such as that of a replica, reports through a
 //! `Meter`.
 //! Source: docs/operations/tenants.md.
 
@@ -247,7 +247,7 @@ impl Account {
     /// # Errors
     /// `quota_exceeded`.
     pub fn count_connection(&self) -> Result<CountedConnection, RequestError> {
-        // Counting first keeps two event loops from both taking the last place.
+        // Counting first keeps two threads from both taking the last place.
         self.change_open(Quota::Connections, 1);
         let counted = CountedConnection(self.clone());
         self.check_open(Quota::Connections, 0, |limits| limits.connections)

@@ -54,7 +54,7 @@ impl WatchDemand {
     }
 }
 
-/// The requests of watches in one event loop.
+/// The requests of watches in one node.
 #[derive(Debug, Default)]
 pub(crate) struct WatchCounts {
     shares: Shares,

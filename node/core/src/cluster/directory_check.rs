@@ -1,8 +1,8 @@
 //! The directory check: finds out at each start whether this node's data directory is an outdated
 //! copy.
 //!
-//! Such a copy lacks writes and votes that its stores have acknowledged. So a process sends a
-//! *claim* to its stores to the other nodes. Each of these *witnesses* notes the process durably,
+//! Such a copy lacks writes and votes that its store has acknowledged. So a process sends a
+//! *claim* to its store to the other nodes. Each of these *witnesses* notes the process durably,
 //! and responds with its note. The directory is *confirmed* when a majority of the layout's
 //! members, this node included, has noted the process, and when all other nodes have responded or
 //! have taken too long. With regions, it is a majority of those in this node's region.
@@ -34,16 +34,15 @@ mod witness;
 use std::time::Duration;
 
 use shoal_protocol::id::{Lsn, NodeId};
-use shoal_protocol::peer::{NodeRequest, SyncedStores};
+use shoal_protocol::peer::{Applied, NodeRequest, SyncedStore};
 use shoal_protocol::time::Instant;
-use shoal_storage::{CellId, DiskSpace};
+use shoal_storage::DiskSpace;
 
-pub(crate) use self::acked::Acked;
 use self::confirmation::Confirmation;
 use self::copied_directories::DuplicateClaims;
 use self::duplicate_nodes::DuplicateConnections;
 pub(crate) use self::effect::{CheckPurpose, Effect};
-pub(crate) use self::input::{CheckResponse, Claim, DirectoryView, Input, OwnStores};
+pub(crate) use self::input::{CheckResponse, Claim, DirectoryView, Input};
 pub use self::notes::NotesError;
 use self::notes::WitnessNotes;
 use self::witness::Witness;
@@ -68,12 +67,12 @@ pub(crate) struct DirectoryCheck<T> {
 }
 
 impl<T: Copy> DirectoryCheck<T> {
-    /// Opens the notes from the blob that the home store has kept, if any. `held` is how far each
-    /// store is synced. The first input must be `Started`.
+    /// Opens the notes from the blob that the store has kept, if any. `held` is how far the store
+    /// is synced. The first input must be `Started`.
     pub(crate) fn open(
         stored: Option<&[u8]>,
         boot_nonce: u64,
-        held: Vec<Lsn>,
+        held: Lsn,
     ) -> Result<Self, NotesError> {
         Ok(Self {
             boot_nonce,
@@ -101,8 +100,7 @@ impl<T: Copy> DirectoryCheck<T> {
                 self.tick(now, view, out);
                 // Positions need no deadline of their own, because gossip causes a tick each
                 // second.
-                if self.witness.has_positions_due(now)
-                    && view.stores.all()[&CellId::HOME].free_space() < DiskSpace::None
+                if self.witness.has_positions_due(now) && view.store.free_space() < DiskSpace::None
                 {
                     self.witness.write_positions(now, out);
                 }
@@ -128,8 +126,8 @@ impl<T: Copy> DirectoryCheck<T> {
                 }
                 self.witness.persisted(out);
             }
-            Input::HomeReopened => self.witness.write_again(out),
-            Input::HomeRenewed => {
+            Input::StoreReopened => self.witness.write_again(out),
+            Input::StoreRenewed => {
                 self.is_proven = false;
                 self.is_overdue = false;
                 self.confirmation = None;
@@ -144,15 +142,14 @@ impl<T: Copy> DirectoryCheck<T> {
         }
     }
 
-    /// Notes how far the stores of another node are synced.
-    pub(crate) fn note_synced(&mut self, synced: &SyncedStores) {
+    /// Notes how far the store of another node is synced.
+    pub(crate) fn note_synced(&mut self, synced: &SyncedStore) {
         self.witness.notes.acked.note_synced(synced);
     }
 
-    /// Takes over the acks of other nodes. All that have arrived must be here before the next
-    /// input.
-    pub(crate) fn take_acks(&mut self, acks: &mut Acked) {
-        self.witness.notes.acked.take_over(acks);
+    /// Notes an ack of the process of another node that has this boot nonce.
+    pub(crate) fn note_ack(&mut self, process: u64, applied: &Applied) {
+        self.witness.notes.acked.note(process, applied);
     }
 
     /// Returns when the next `Tick` is due.
@@ -162,7 +159,7 @@ impl<T: Copy> DirectoryCheck<T> {
     }
 
     /// Returns whether other nodes have confirmed that this data directory is not an outdated copy.
-    /// Until then, the stores may lack writes that were acknowledged under their incarnations.
+    /// Until then, the store may lack writes that were acknowledged under its incarnation.
     pub(crate) const fn is_proven(&self) -> bool {
         self.is_proven
     }
@@ -186,9 +183,9 @@ impl<T: Copy> DirectoryCheck<T> {
     /// Asks the connected process of a node whether it still runs. Returns the number of the
     /// request.
     fn probe_process(&mut self, check: CheckPurpose, to: NodeId, out: &mut Vec<Effect<T>>) -> u64 {
-        // A claim without stores asks only this.
+        // A claim without a store asks only this.
         let request = NodeRequest::ConfirmDirectory {
-            stores: Vec::new(),
+            store: None,
             boot_nonce: self.boot_nonce,
             earlier: Vec::new(),
         };

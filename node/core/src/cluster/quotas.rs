@@ -1,8 +1,8 @@
 //! Storage quotas: decides whether a client's write may add to its keyspace and its collection.
 //!
-//! Shape: the limits come from the cluster metadata. The use is in the `ledger`, which all workers
-//! share, and which `rounds` of measurements keep current. A write to a keyspace without quotas
-//! takes no lock.
+//! Shape: the limits come from the cluster metadata. The use is in the `ledger`, which the
+//! coordinator and the replica share, and which `rounds` of measurements keep current. A write to a
+//! keyspace without quotas takes no lock.
 //! Only live data counts against a limit. The `throttle` bounds deleted rows, and the removed parts
 //! of live ones.
 //! Source: docs/design/quotas.md. Units: uncompressed bytes of the keys and objects of one replica.

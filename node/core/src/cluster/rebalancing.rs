@@ -97,9 +97,9 @@ impl Rebalancing {
                 self.dropped.handed_over(view, partition, with, out)
             }
             Input::LossNoted => self.dropped.drop_rows(view, out),
-            Input::Dropping { cell, id, partition } => self.dropped.began(cell, id, partition),
-            Input::Dropped { cell, id } => self.is_due |= self.dropped.finished(cell, id),
-            Input::StoreFailed(cell) => self.dropped.failed(cell),
+            Input::Dropping { id, partition } => self.dropped.began(id, partition),
+            Input::Dropped { id } => self.is_due |= self.dropped.finished(id),
+            Input::StoreFailed => self.dropped.failed(),
         }
     }
 

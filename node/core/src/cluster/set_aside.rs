@@ -21,7 +21,7 @@ use crate::rules::Rule;
 /// Why a node ends by itself.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ending {
-    /// Set the files of all stores aside (`shoal_storage::engine::set_aside`), and start the node
+    /// Set the files of the store aside (`shoal_storage::engine::set_aside`), and start the node
     /// again.
     SetAside {
         /// Whether the node holds partitions, so that its disk needs room for a second copy.
@@ -82,7 +82,7 @@ impl SetAside {
                     && view.alive.contains(&node)
                     && view.gossip.member(node).is_some_and(|member| {
                         matches!(member.condition, MemberCondition::Working | MemberCondition::Slow)
-                            || member.incarnation() == named
+                            || Some(member.incarnation) == named
                     })
             };
             for partition in view.metadata.state().classes().into_iter().flat_map(partitions) {

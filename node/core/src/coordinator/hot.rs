@@ -56,17 +56,16 @@ struct WindowCounts {
 }
 
 impl<T: Copy> Coordinator<T> {
-    /// Returns the collections that the clients of these coordinators ask for most, the hottest
-    /// first.
+    /// Returns the collections that clients ask for most, the hottest first.
     #[must_use]
-    pub fn hottest(all: &[&Self]) -> Vec<HotCollection> {
-        HotCollections::sum(all.iter().map(|one| &one.hot)).hottest()
+    pub fn hottest(&self) -> Vec<HotCollection> {
+        self.hot.hottest()
     }
 
     /// Returns the keys and collections that get so many of the requests at present that the status
     /// warns.
-    pub(crate) fn hot_spots(all: &[&Self], now: Instant) -> Vec<HotCollection> {
-        HotCollections::sum(all.iter().map(|one| &one.hot)).hot_spots(now)
+    pub(crate) fn hot_spots(&self, now: Instant) -> Vec<HotCollection> {
+        self.hot.hot_spots(now)
     }
 }
 
@@ -141,29 +140,6 @@ impl HotCollections {
                 counter.error = counter.error.div_ceil(2);
             }
         }
-    }
-
-    /// Adds up the counts of several coordinators, for a report.
-    pub(super) fn sum<'a>(all: impl Iterator<Item = &'a Self>) -> Self {
-        let mut sum = Self::default();
-        for one in all {
-            sum.requests_count += one.requests_count;
-            sum.recent.include(one.recent);
-            for added in &one.counters {
-                let is_its = |known: &&mut Counter| {
-                    (known.keyspace, &known.name) == (added.keyspace, &added.name)
-                };
-                match sum.counters.iter_mut().find(is_its) {
-                    Some(known) => {
-                        known.count += added.count;
-                        known.error += added.error;
-                        known.recent.include(added.recent);
-                    }
-                    None => sum.counters.push(added.clone()),
-                }
-            }
-        }
-        sum
     }
 
     /// Returns the collections with the largest shares, the hottest first.
@@ -252,11 +228,11 @@ mod tests {
                     if i.is_multiple_of(every) { b"star" } else { &other },
                 );
             }
-            HotCollections::sum([&hot, &hot].into_iter()).hot_spots(at(window))
+            hot.hot_spots(at(window))
         };
-        assert_eq!(spots(1_000, 2, 6)[0].key.as_deref(), Some(&b"star"[..]));
+        assert_eq!(spots(2_000, 2, 6)[0].key.as_deref(), Some(&b"star"[..]));
         assert!(
-            [spots(1_000, 2, 7), spots(900, 2, 6), spots(9_000, 4, 6)].iter().all(Vec::is_empty)
+            [spots(2_000, 2, 7), spots(1_800, 2, 6), spots(9_000, 4, 6)].iter().all(Vec::is_empty)
         );
     }
 

@@ -5,7 +5,6 @@
 //! Invariants: a replica request is counted once: as served, refused, late or lost. Watches and
 //! scans are not timed, because a watch waits on purpose, and pages differ in size.
 
-use std::iter::Sum;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
@@ -76,25 +75,6 @@ impl CoordinatorMetrics {
     }
 }
 
-impl<'a> Sum<&'a Self> for CoordinatorMetrics {
-    fn sum<I: Iterator<Item = &'a Self>>(all: I) -> Self {
-        let mut sum = Self::default();
-        for one in all {
-            sum.reads.add(&one.reads);
-            sum.writes.add(&one.writes);
-            sum.noted.add(&one.noted);
-            for (node, added) in &one.replicas {
-                let replica = sum.of(*node);
-                replica.responses.add(&added.responses);
-                replica.refused += added.refused;
-                replica.late += added.late;
-                replica.lost += added.lost;
-            }
-        }
-        sum
-    }
-}
-
 /// A histogram of durations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Times {
@@ -107,13 +87,6 @@ impl Times {
         let bucket = (0..BOUNDS_COUNT).take_while(|bucket| took > bound(*bucket)).count();
         self.counts[bucket] += 1;
         self.sum += took;
-    }
-
-    fn add(&mut self, other: &Self) {
-        for (count, added) in self.counts.iter_mut().zip(other.counts) {
-            *count += added;
-        }
-        self.sum += other.sum;
     }
 
     /// Returns the sum of all durations.

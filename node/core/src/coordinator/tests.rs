@@ -281,12 +281,7 @@ fn applied_under(generation: u64, known: &[(u64, u64)]) -> PeerResponse {
         .iter()
         .map(|&(node, generation)| (NodeId(node), store_generation(generation)))
         .collect();
-    PeerResponse::Applied(Applied {
-        store: store_generation(generation),
-        cell: 0,
-        lsn: Lsn(1),
-        known,
-    })
+    PeerResponse::Applied(Applied { store: store_generation(generation), lsn: Lsn(1), known })
 }
 
 fn store_generation(generation: u64) -> StoreGeneration {

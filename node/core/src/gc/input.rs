@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::Day;
-use shoal_storage::CellId;
 
 use crate::cluster::metadata::Stability;
 
@@ -16,8 +15,8 @@ pub(crate) enum Input {
     HorizonKnown,
     /// The cluster metadata has changed, or time has passed.
     Changed,
-    /// A store works again after a failure. It has dropped its pending work.
-    StoreReopened { cell: CellId },
+    /// The store works again after a failure. It has dropped its pending work.
+    StoreReopened,
     /// An anti-entropy exchange has made a partition equal here and at a peer.
     Equal { partition: Partition, with: NodeId },
     /// These partitions have lost rows, or are given away.
@@ -30,10 +29,10 @@ pub(crate) enum Input {
 pub(crate) enum Effect {
     /// Join this into the cluster metadata.
     Attest(Box<Stability>),
-    /// Store the record in the home store. Result: `Persisted`.
+    /// Store the record in the store. Result: `Persisted`.
     Persist(Bytes),
-    /// The horizon has moved: repair and handoff must drop all that they have read, and stores must
-    /// flush.
+    /// The horizon has moved: repair and handoff must drop all that they have read, and the store
+    /// must flush.
     Horizon(Day),
     /// Look for rows of partitions that this node gave away. Meanwhile `has_leftovers` holds.
     SearchLeftovers,
@@ -42,9 +41,9 @@ pub(crate) enum Effect {
     RestartAntiEntropy,
     /// Run anti-entropy on these partitions with each peer soon. Result: `Equal`.
     AntiEntropy(BTreeMap<NodeId, BTreeSet<Partition>>),
-    /// Let the stores purge the actors that have ended by the horizon, in these partitions.
+    /// Let the store purge the actors that have ended by the horizon, in these partitions.
     Purge(Day, BTreeSet<Partition>),
-    /// Let the stores flush. That ends the work of the last `Purge`.
+    /// Let the store flush. That ends the work of the last `Purge`.
     Flush,
     /// The directory is outdated: set its files aside (`cluster::set_aside`).
     SetAside,

@@ -1,5 +1,4 @@
-//! The record of tombstone GC: what this store has settled and purged. It is a blob of the home
-//! store.
+//! The record of tombstone GC: what this store has settled and purged. It is a blob of the store.
 //!
 //! Shape: a version byte, then MessagePack. A restored copy of the data directory brings its own
 //! record. So a store trusts only the record, and never what the cluster metadata says of it.
@@ -26,8 +25,8 @@ pub(super) struct Record {
     /// The latest horizon at which the rows have been purged.
     pub(super) swept: Day,
     pub(super) settled: Option<Settlement>,
-    /// How far the rows of each store went in the round that led to `followed`.
-    flushed: Vec<Lsn>,
+    /// How far the rows went in the round that led to `followed`.
+    flushed: Lsn,
     /// The present day, and since when this node has known it.
     pub(super) known: Option<(Day, WallTime)>,
 }
@@ -39,8 +38,8 @@ pub(super) struct Settlement {
     pub(super) round: RoundId,
     /// The partitions that were checked by anti-entropy, and have lost nothing since.
     pub(super) partitions: BTreeSet<Partition>,
-    /// How far the rows of each store went when they had all that these exchanges brought.
-    pub(super) flushed: Vec<Lsn>,
+    /// How far the rows went when they had all that these exchanges brought.
+    pub(super) flushed: Lsn,
 }
 
 /// The record of tombstone GC is damaged, or a newer version wrote it.
@@ -87,7 +86,7 @@ impl Record {
         } else if let Some(settled) =
             self.settled.as_ref().filter(|settled| settled.day >= horizon.day)
         {
-            self.flushed.clone_from(&settled.flushed);
+            self.flushed = settled.flushed;
         } else if horizon.revisions.get(&me).copied() > self.emptied {
             // A node that has joined since the round has no role in it, or the one under which it
             // was empty.
@@ -97,15 +96,13 @@ impl Record {
         true
     }
 
-    /// Takes how far the rows of each store go after it was opened, and forgets the rounds that
+    /// Takes how far the rows go after the store was opened, and forgets the rounds that
     /// they lack.
-    pub(super) fn check_rows(&mut self, flushed: &[Lsn]) {
-        let is_older =
-            |noted: &[Lsn]| flushed.iter().zip(noted).any(|(found, noted)| found < noted);
-        self.settled.take_if(|settled| is_older(&settled.flushed));
-        if is_older(&self.flushed) {
+    pub(super) fn check_rows(&mut self, flushed: Lsn) {
+        self.settled.take_if(|settled| flushed < settled.flushed);
+        if flushed < self.flushed {
             tracing::warn!(
-                "the rows of a store are older than the rest of this data directory; restore a \
+                "the rows are older than the rest of this data directory; restore a \
                  data directory only as a whole"
             );
             *self = Self { followed: Some(Day::NONE), ..Self::default() };
@@ -135,7 +132,7 @@ impl Record {
     }
 }
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 #[cfg(test)]
 mod tests {
@@ -147,18 +144,14 @@ mod tests {
             day: Day(10),
             round: RoundId(1),
             partitions: BTreeSet::new(),
-            flushed: vec![Lsn(5), Lsn(9)],
+            flushed: Lsn(9),
         });
-        let mut record = Record {
-            followed: Some(Day(9)),
-            flushed: vec![Lsn(5), Lsn(7)],
-            settled,
-            ..Record::default()
-        };
+        let mut record =
+            Record { followed: Some(Day(9)), flushed: Lsn(7), settled, ..Record::default() };
         for (lsn, followed, settled) in
             [(9, Day(9), Day(10)), (7, Day(9), Day::NONE), (6, Day::NONE, Day::NONE)]
         {
-            record.check_rows(&[Lsn(60), Lsn(lsn)]);
+            record.check_rows(Lsn(lsn));
             assert_eq!((record.followed, record.settled_day()), (Some(followed), settled));
         }
     }

@@ -59,7 +59,7 @@ impl Settling {
             } else if view.own.is_flushed {
                 tracing::debug!(day = running.round.day.0, "tombstone GC: settled a day");
                 let partitions = std::mem::take(&mut running.partitions);
-                let flushed = view.own.flushed.clone();
+                let flushed = view.own.flushed;
                 record.settled = Some(Settlement {
                     day: running.round.day,
                     round: running.round.id,

@@ -27,19 +27,19 @@ pub(crate) struct GcView<'a> {
     pub(crate) own: StoreReadiness,
 }
 
-/// The state of this node's stores.
+/// The state of this node's store.
 #[derive(Clone, Debug)]
 pub(crate) struct StoreReadiness {
-    /// The durable incarnation of the home store.
+    /// The durable incarnation of the store.
     pub(crate) incarnation: Actor,
-    /// Whether the data directory is confirmed, the node is not catching up, all its stores serve,
+    /// Whether the data directory is confirmed, the node is not catching up, its store serves,
     /// and it knows all its hints.
     pub(crate) is_complete: bool,
     /// Whether everything from before the last `Effect::Flush` is in the rows.
     pub(crate) is_flushed: bool,
-    /// How far the rows of each store go.
-    pub(crate) flushed: Vec<Lsn>,
-    /// The horizon of the last `Effect::Purge` that all stores have finished.
+    /// How far the rows go.
+    pub(crate) flushed: Lsn,
+    /// The horizon of the last `Effect::Purge` that the store has finished.
     pub(crate) purged: Day,
     /// When the oldest hint arrived that is not delivered yet.
     pub(crate) oldest_hint: Option<Instant>,

@@ -1,161 +1,104 @@
-//! Requests of clients: grants sessions, and passes each request to the part of the node that
-//! responds to it.
+//! Requests of clients: admits each one, and passes it to the part of the node that responds to it.
 //!
-//! Requests for data go to the coordinator of the client's worker, which has admitted every
-//! request. Changes of keyspaces, layouts and credentials go to the cluster metadata. Other
-//! requests are served by the node itself, some of them after asking all nodes.
-//! Source: docs/design/data-model.md#actors, docs/design/admission.md.
+//! Requests for data go to the coordinator. Changes of keyspaces, layouts and credentials go to the
+//! cluster metadata. Other requests are served by the node itself, some of them after asking all
+//! nodes.
+//! Source: docs/design/admission.md.
 
+pub(super) mod access;
+mod admin;
+pub(super) mod cluster_work;
+pub(super) mod lookups;
+mod pauses;
+mod policy;
+mod sessions;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use constant_time_eq::constant_time_eq_16;
-use rand_core::Rng;
 use shoal_protocol::access::Right;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
-    AccessRequest, ClientHello, ClientRequest, ClientResponse, ClusterRequest, PROTOCOL_VERSIONS,
-    SessionGrant, Welcome,
+    AccessRequest, ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest,
 };
 use shoal_protocol::error::{RequestError, Resource};
-use shoal_protocol::feature::Features;
-use shoal_protocol::id::Actor;
+use shoal_protocol::id::Tenant;
 use shoal_protocol::quota::QuotaRequest;
-use shoal_protocol::time::{Day, Instant, Now};
+use shoal_protocol::time::{Instant, Now};
 
-use super::{ClientTag, Effect, Node, Principal};
-use crate::admission::Reservation;
-use crate::cluster::metadata::{IntentCommand, SessionKey};
-use crate::coordinator::{Call, names, residency, session_lives};
+use super::step::StepContext;
+use super::{Caller, ClientTag, ConnectionId, Effect, Node};
+use crate::admission::{Account, Budget, Reservation, is_small};
+use crate::cluster::metadata::IntentCommand;
+use crate::coordinator::{Call, GroupCall, names, residency};
+use crate::decommission::DRAINING;
 use crate::report::{self, GatherRequest, Topic};
 
 /// A client that waits for a response until a deadline.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct WaitingClient {
+pub(crate) struct WaitingClient {
     pub(super) tag: ClientTag,
     pub(super) deadline: Instant,
 }
 
 impl Node {
-    /// Responds to a client's hello: confirms the session that it names, or grants a new one.
-    ///
-    /// # Errors
-    /// If there is no common protocol version, and for the reasons given at `check_session`.
-    pub fn welcome(
-        &mut self,
-        now: Now,
-        hello: &ClientHello,
-        principal: &Principal,
-    ) -> Result<Welcome, RequestError> {
-        let low = hello.versions.0.max(PROTOCOL_VERSIONS.0);
-        let high = hello.versions.1.min(PROTOCOL_VERSIONS.1);
-        if low > high {
-            return Err(RequestError::Incompatible {
-                reason: format!(
-                    "this node supports protocol versions {PROTOCOL_VERSIONS:?}, the client \
-                     {:?}; upgrade the older one",
-                    hello.versions
-                ),
-            });
-        }
-
-        let session = match hello.session {
-            Some(brought) => self.check_session(now, brought, principal).map(|()| brought)?,
-            None => self.grant_session(now, principal)?,
-        };
-        Ok(Welcome {
-            version: high,
-            cluster: self.config.cluster,
-            node: self.config.node,
-            session,
-            wall: now.wall,
-            features: Features::OWN,
-            region: self.cluster.metadata.region().to_owned(),
-        })
-    }
-
-    /// Checks the session that a caller has brought.
-    ///
-    /// # Errors
-    /// If the session belongs to another cluster or another principal, if its operations are no
-    /// longer accepted, or if this node does not serve yet.
-    pub fn check_session(
-        &self,
-        now: Now,
-        grant: SessionGrant,
-        principal: &Principal,
-    ) -> Result<(), RequestError> {
-        let (key, today) = self.session_key(now)?;
-        if !constant_time_eq_16(&grant.mac, &mac(&key, grant.actor, principal)) {
-            // A client that has only lost its token must keep its session, and the writes that it
-            // has bound.
-            let is_anonymous = principal.rights.is_anonymous();
-            return Err(if is_anonymous {
-                RequestError::token_needed()
-            } else {
-                RequestError::SessionExpired
-            });
-        }
-        // After its last day of minting, a session can still repeat the operations that it bound
-        // before.
-        session_lives(grant.actor, today)
-    }
-
-    /// Grants a new session.
-    ///
-    /// # Errors
-    /// If this node does not serve yet.
-    pub fn grant_session(
-        &mut self,
-        now: Now,
-        principal: &Principal,
-    ) -> Result<SessionGrant, RequestError> {
-        let (key, today) = self.session_key(now)?;
-        let actor = Actor::session(today.plus(Actor::BIND_DAYS).0, self.rng.next_u64());
-        let lag_days = Day::of(now.wall).0.saturating_sub(today.0);
-        Ok(SessionGrant { actor, mac: mac(&key, actor, principal), lag_days })
-    }
-
-    /// Returns the key that proves sessions, and the present day.
-    fn session_key(&self, now: Now) -> Result<(SessionKey, Day), RequestError> {
-        let keys = self.cluster.metadata.keys().ok_or_else(|| self.not_serving())?;
-        Ok((keys.session, self.cluster.calendar(now.instant).day_at(now.wall)))
-    }
-
-    /// Carries out an admitted request, or first looks up the keyspaces that it names.
+    /// Handles a client's request.
     pub(super) fn client_call(
         &mut self,
-        now: Now,
+        cx: &mut StepContext<'_>,
         tag: ClientTag,
-        call: Call<ClientRequest>,
-        out: &mut Vec<Effect>,
+        caller: &Caller,
+        call: ClientCall,
     ) {
-        if self.names_unknown(&call.request) {
-            self.look_up(now, tag, call, out);
-        } else {
-            self.begin(now, tag, call, out);
+        self.requests_count += 1;
+        match self.admit_call(cx.now, caller, call) {
+            // Another node may know a keyspace that was created a moment ago.
+            Ok(call) if self.names_unknown(&call.request) => {
+                self.look_up(cx.now, tag, call, cx.out)
+            }
+            Ok(call) => self.begin(cx, tag, call),
+            Err(error) => respond(tag, Err(error), cx.out),
         }
     }
 
-    /// Carries out a request after its keyspaces were looked up.
+    /// Carries out an admitted request, after its keyspaces were looked up.
     pub(super) fn begin(
         &mut self,
-        now: Now,
+        cx: &mut StepContext<'_>,
         tag: ClientTag,
         call: Call<ClientRequest>,
-        out: &mut Vec<Effect>,
     ) {
+        let now = cx.now;
+        let out = &mut *cx.out;
         let (client, request) = call.split();
         let waiting = WaitingClient { tag, deadline: client.deadline };
         match request {
-            ClientRequest::Data(_)
-            | ClientRequest::Batch(_)
-            | ClientRequest::Transaction(_)
-            | ClientRequest::Turn(_)
-            | ClientRequest::Access(AccessRequest::Group(_)) => {
-                let mut cx = self.begin_step(now, out);
-                let id = self.worker_of_client(tag.connection);
-                self.in_worker(id, |worker| worker.begin(&mut cx, tag, client.with(request)));
-                self.route(cx);
+            ClientRequest::Data(request) => {
+                self.run_coordinator(cx, |coordinator, view, effects| {
+                    coordinator.start(view, tag, client.with(request), effects);
+                })
+            }
+            ClientRequest::Batch(items) => {
+                self.run_coordinator(cx, |coordinator, view, effects| {
+                    coordinator.start_batch(view, tag, client.with(items), effects);
+                })
+            }
+            ClientRequest::Transaction(transaction) => {
+                self.run_coordinator(cx, |coordinator, view, effects| {
+                    coordinator.start_transaction(view, tag, client.with(*transaction), effects);
+                })
+            }
+            ClientRequest::Turn(request) => {
+                self.run_coordinator(cx, |coordinator, view, effects| {
+                    coordinator.start_turn(view, tag, client.with(*request), effects);
+                })
+            }
+            ClientRequest::Access(AccessRequest::Group(request)) => {
+                let call =
+                    client.with(GroupCall { request: *request, policy: self.policy().clone() });
+                self.run_coordinator(cx, |coordinator, view, effects| {
+                    coordinator.start_group(view, tag, call, effects)
+                });
             }
             ClientRequest::Keyspace(request) => {
                 self.manage_keyspaces(now, tag, client.with(request), out)
@@ -188,6 +131,90 @@ impl Node {
                 self.intend(now, waiting, IntentCommand::Revoke(id), out);
             }
         }
+    }
+
+    /// Ends the requests of clients that have gone.
+    pub(super) fn clients_gone(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        connections: &BTreeSet<ConnectionId>,
+    ) {
+        let now = cx.now.instant;
+        self.cpu.forget(connections);
+        let is_gone = |tag: ClientTag| connections.contains(&tag.connection);
+        self.run_coordinator(cx, |coordinator, _, _| coordinator.forget(now, is_gone));
+        self.lookups.forget(is_gone);
+        self.gatherings.forget(|tag| is_gone(*tag));
+    }
+
+    pub(super) fn account_of(&mut self, caller: &Caller) -> Account {
+        self.accounts.of(&self.budget, caller.principal.tenant)
+    }
+
+    /// Checks a request against the caller's rights and this node's limits.
+    fn admit_call(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        call: ClientCall,
+    ) -> Result<Call<ClientRequest>, RequestError> {
+        let deadline =
+            now.instant + Duration::from_millis(u64::from(call.deadline_ms.min(DEADLINE_MS_MAX)));
+        let refusal = self.permit(now, &caller.principal, &call.request).err();
+        let account = self.account_of(caller);
+        self.cpu.quantum.spend(account.tenant(), 0);
+        let refusal = account.admit_request(now.instant, &call.request).err().or(refusal);
+        let rights = caller.principal.rights.clone();
+        let call =
+            Call { session: caller.session, rights, account, deadline, request: call.request };
+        refusal.or_else(|| self.not_now(now, &call)).map_or(Ok(call), Err)
+    }
+
+    /// Returns the reason to refuse a request before any work is done for it, if there is one.
+    fn not_now(&mut self, now: Now, call: &Call<ClientRequest>) -> Option<RequestError> {
+        let Call { account, request, rights, .. } = call;
+        if matches!(request, ClientRequest::Cluster(ClusterRequest::Status)) {
+            return None;
+        }
+        if self.cluster.rings.is_none()
+            && !matches!(request, ClientRequest::Cluster(ClusterRequest::MemberViews))
+        {
+            return Some(self.not_serving());
+        }
+        let is_watch = matches!(request, ClientRequest::Data(DataRequest::Watch(_)));
+        if self.decommission.is_draining()
+            && matches!(
+                request,
+                ClientRequest::Data(_)
+                    | ClientRequest::Batch(_)
+                    | ClientRequest::Transaction(_)
+                    | ClientRequest::Turn(_)
+                    | ClientRequest::Access(AccessRequest::Group(_))
+            )
+            && !is_watch
+        {
+            return Some(RequestError::NotServing { reason: DRAINING.into() });
+        }
+        if let Err(error) = self.check_requests_count(account) {
+            return Some(error);
+        }
+        self.cluster_work.admit(now.instant, account.tenant(), rights, request).err()
+    }
+
+    /// Checks that a client may begin one more request.
+    pub(super) fn check_requests_count(&self, account: &Account) -> Result<(), RequestError> {
+        let waiting =
+            self.lookups.len() + self.gatherings.len() + self.routing.metadata_calls.changes.len();
+        // Watches that wait for a change do not count.
+        let in_flight = self.coordinator.in_flight() + waiting;
+        let count_max = self.config.limits.requests_max;
+        let own = account.requests();
+        // Batches and the reads for watches take a client beyond the limit, and could use up a
+        // reserve. The memory budget bounds the requests of many small clients.
+        let is_modest = is_small(count_max, own.subject + 1)
+            && (own.subject == 0 || own.credential / 2 < count_max);
+        let has_capacity = is_modest || own.admits(count_max, in_flight, 1);
+        if has_capacity { Ok(()) } else { Err(RequestError::overloaded(Resource::Requests)) }
     }
 
     fn manage_cluster(
@@ -255,7 +282,7 @@ impl Node {
                 self.intend(
                     now,
                     waiting,
-                    IntentCommand::SetQuota { scope, bytes, store: self.cells.incarnation() },
+                    IntentCommand::SetQuota { scope, bytes, store: self.incarnation() },
                     out,
                 );
             }
@@ -352,12 +379,29 @@ pub(super) fn respond(
     });
 }
 
-/// Returns the proof that this cluster granted a session to a principal of this name.
-fn mac(key: &SessionKey, actor: Actor, principal: &Principal) -> [u8; 16] {
-    let mut hasher = blake3::Hasher::new_keyed(&key.0);
-    let hash = hasher.update(&actor.0.to_be_bytes()).update(principal.name.as_bytes()).finalize();
-    *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
+/// The accounts that the node has used lately. The budget finds one only behind a lock, which the
+/// threads of the connections take, too.
+#[derive(Debug, Default)]
+pub(super) struct Accounts(BTreeMap<Tenant, Account>);
+
+impl Accounts {
+    pub(super) fn of(&mut self, budget: &Budget, tenant: Tenant) -> Account {
+        if let Some(account) = self.0.get(&tenant) {
+            return account.clone();
+        }
+        if self.0.len() >= ACCOUNTS_COUNT_MAX {
+            self.0.clear();
+        }
+        let account = budget.account(tenant);
+        self.0.insert(tenant, account.clone());
+        account
+    }
 }
+
+/// Longest time that a request may take; longer deadlines are shortened to it.
+const DEADLINE_MS_MAX: u32 = 120_000;
+/// Most accounts that are kept. Guess: more than the clients that are busy at the same time.
+const ACCOUNTS_COUNT_MAX: usize = 256;
 
 /// Most nodes that a `wrong_region` error names. Guess: one of them can be reached.
 const REDIRECT_NODES_MAX: usize = 3;
@@ -369,16 +413,49 @@ const STATUS_GATHERINGS_MAX: usize = 128;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::client::ClientCall;
-    use shoal_protocol::id::{NodeId, RequestId};
+    mod transactions;
 
-    use super::super::rig::{Rig, now};
-    use super::super::{Caller, ConnectionId, Input};
+    use std::sync::Arc;
+
+    use shoal_protocol::client::{BatchItem, Get};
+    use shoal_protocol::id::{Actor, NodeId, RequestId};
+
     use super::*;
+    use crate::node::rig::{Rig, config, now, place_in};
+    use crate::node::{Input, NodeConfig, NodeLimits, Principal};
+
+    #[test]
+    fn a_client_far_above_the_limit_of_requests_does_not_keep_another_one_out() {
+        let mut rig = Rig::with(NodeConfig {
+            limits: NodeLimits { requests_max: 64, ..NodeLimits::default() },
+            ..config()
+        });
+        let get = Get { place: place_in(rig.keyspace()), r: None, min_ctx: None, level: None };
+        // The rig reads no rows, so each request that is admitted stays open.
+        let mut is_admitted = |name: &str, count| {
+            let principal = Arc::new(Principal::named(name, None));
+            let caller = Caller { principal, ..Caller::operator(Actor::session(30_000, 1)) };
+            let call = ClientCall {
+                deadline_ms: 1_000,
+                request: ClientRequest::Batch(vec![BatchItem::Get(get.clone()); count]),
+            };
+            rig.handle(Input::ClientCall {
+                connection: ConnectionId(1),
+                request: RequestId(1),
+                caller,
+                call,
+            });
+            rig.client_responses.pop().is_none()
+        };
+        assert_eq!(
+            [is_admitted("hog", 200), is_admitted("hog", 1), is_admitted("other", 1)],
+            [true, false, true]
+        );
+    }
 
     #[test]
     fn a_client_that_hangs_up_cannot_make_the_members_confirm_a_flood_of_statuses() {
-        let mut rig = Rig::start(1);
+        let mut rig = Rig::start();
         let mut hello = rig.node.hello();
         hello.member.node = NodeId(2);
         hello.member.name = "b".into();
@@ -393,12 +470,9 @@ mod tests {
                 deadline: now().instant + STATUS_DEADLINE,
                 request: ClientRequest::Cluster(ClusterRequest::Status),
             };
-            rig.node.begin(
-                now(),
-                ClientTag { connection, request: RequestId(1) },
-                client,
-                &mut Vec::new(),
-            );
+            let mut effects = Vec::new();
+            let mut cx = rig.node.begin_step(now(), &mut effects);
+            rig.node.begin(&mut cx, ClientTag { connection, request: RequestId(1) }, client);
             let is_open = rig.node.gatherings.len() > 0;
             rig.node.gatherings.forget(|_| true);
             is_open
@@ -410,7 +484,7 @@ mod tests {
 
     #[test]
     fn a_status_does_not_call_a_silent_member_linked_though_its_connection_is_open() {
-        let mut rig = Rig::start(1);
+        let mut rig = Rig::start();
         let mut hello = rig.node.hello();
         hello.member.node = NodeId(2);
         hello.member.name = "b".into();

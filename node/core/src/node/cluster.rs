@@ -13,7 +13,7 @@ use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::policy::Policy;
 use shoal_protocol::time::{Calendar, Day, Instant, Now, WallTime};
 
-use super::clocks::Clocks;
+use super::peers::clocks::Clocks;
 use crate::cluster::issuers::IssuerKeys;
 use crate::cluster::metadata::ClusterMetadata;
 use crate::cluster::quotas::Quotas;
@@ -43,7 +43,7 @@ pub(super) struct Membership {
     pub(super) gossip: Gossip,
     /// Nodes with an open connection to this one, each with the random number of its process.
     pub(super) linked: BTreeMap<NodeId, u64>,
-    /// Nodes that can be reached. This node is among them while any of its cells serves.
+    /// Nodes that can be reached. This node is among them while its store serves.
     pub(super) alive: BTreeSet<NodeId>,
     /// Nodes that have sent this process a request, and so have a link to it. `None` once all live
     /// members have.

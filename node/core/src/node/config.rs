@@ -40,8 +40,6 @@ pub struct NodeConfig {
     pub join: JoinMode,
     /// A random number that identifies this process.
     pub boot_nonce: u64,
-    /// The number of workers, from 1 to `WORKERS_COUNT_MAX`.
-    pub workers_count: u8,
     /// Returns the number of allocations of this process, if the host counts them. The status shows
     /// it.
     pub allocations: Option<fn() -> u64>,
@@ -80,8 +78,8 @@ pub struct NodeLimits {
 }
 
 impl NodeConfig {
-    /// Returns the node's description for gossip, with these stores and layouts.
-    pub(super) fn member(&self, stores: Vec<Actor>, layouts: Vec<LayoutId>) -> Member {
+    /// Returns the node's description for gossip, with this store and these layouts.
+    pub(super) fn member(&self, incarnation: Actor, layouts: Vec<LayoutId>) -> Member {
         Member {
             node: self.node,
             name: self.name.clone(),
@@ -90,7 +88,7 @@ impl NodeConfig {
             advertise_peer: self.advertise_peer.clone(),
             advertise_client: self.advertise_client.clone(),
             version: self.version.clone(),
-            stores,
+            incarnation,
             boot_nonce: self.boot_nonce,
             layouts,
             presence: Presence::Stays,

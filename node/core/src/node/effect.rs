@@ -5,7 +5,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::member::Member;
 use shoal_protocol::peer::{PeerCall, PeerResponse};
-use shoal_storage::{CellId, StoreEffect};
+use shoal_storage::StoreEffect;
 
 use super::{ConnectionId, LinkId, Parcel, Traced};
 use crate::admission::Reservation;
@@ -63,10 +63,6 @@ pub enum Effect {
     FetchIssuerKeys(KeyFetch),
     /// News of a request to a replica. Only nodes that are traced report it.
     Traced(Traced),
-    /// Work for a storage engine.
-    Store {
-        /// The cell that the store belongs to.
-        cell: CellId,
-        effect: StoreEffect,
-    },
+    /// Work for the storage engine.
+    Store(StoreEffect),
 }

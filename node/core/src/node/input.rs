@@ -6,13 +6,12 @@ use bytes::Bytes;
 use shoal_protocol::client::ClientCall;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::{PeerCall, PeerHello, PeerResponse};
-use shoal_storage::{CellId, StoreDone};
+use shoal_storage::StoreDone;
 
-use super::{Caller, WorkerId};
+use super::Caller;
 use crate::cluster::issuers::FetchedKeys;
 
-/// Identifies a client's connection within this process. `WorkerId::connection_id` makes the ids of
-/// each worker.
+/// Identifies a client's connection within this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
@@ -34,8 +33,8 @@ pub enum Parcel {
 pub enum Input {
     /// The time of `Node::next_deadline` has come.
     Tick,
-    /// A worker may do one quantum of its waiting work; see `Node::may_resume`.
-    Resume { worker: WorkerId },
+    /// The node may do one quantum of its waiting work; see `Node::may_resume`.
+    Resume,
     /// A client has sent a request.
     ClientCall {
         connection: ConnectionId,
@@ -47,7 +46,7 @@ pub enum Input {
     /// Clients have gone, so their requests need no responses. The node looks at all open requests
     /// once.
     ClientsGone {
-        /// The connections that have ended. Any worker can have requests of them.
+        /// The connections that have ended.
         connections: BTreeSet<ConnectionId>,
     },
     /// A connection to another node was opened. Requests can be sent to it from now on.
@@ -118,9 +117,5 @@ pub enum Input {
         response: PeerResponse,
     },
     /// A storage effect is completed, or storage has failed.
-    Stored {
-        /// The cell that the store belongs to.
-        cell: CellId,
-        done: StoreDone,
-    },
+    Stored(StoreDone),
 }

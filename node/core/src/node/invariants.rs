@@ -1,4 +1,4 @@
-//! Checks the invariants of a whole node: its stores, coordinators and proposers, and its memory
+//! Checks the invariants of a whole node: its store, coordinator and proposer, and its memory
 //! accounting.
 //!
 //! Source: docs/decisions/0055. Invariant: the server never runs these checks.
@@ -14,22 +14,15 @@ impl Node {
     ///
     /// # Errors
     /// The first invariant that does not hold.
-    ///
-    /// # Panics
-    /// If the workers are lent.
     pub fn check_invariants(&self) -> Result<(), Violation> {
-        for (_, replica) in self.cells.iter() {
-            replica.store().check_invariants()?;
-            replica.writes.check_invariants()?;
-        }
+        self.replica.store().check_invariants()?;
+        self.replica.writes.check_invariants()?;
+        self.coordinator.check_invariants()?;
+        self.check_tickets()?;
+        self.proposer.check_invariants()?;
 
         let mut audit = Audit::default();
-        for (_, worker) in self.workers.iter() {
-            worker.coordinator.check_invariants()?;
-            worker.check_tickets()?;
-            worker.proposer.check_invariants()?;
-            worker.coordinator.audit(&mut audit);
-        }
+        self.coordinator.audit(&mut audit);
         self.lookups.audit(&mut audit);
         self.gatherings.audit(&mut audit);
         self.budget.check_invariants(audit)
@@ -42,7 +35,7 @@ mod tests {
 
     #[test]
     fn memory_that_is_reserved_in_a_node_at_rest_is_reported() {
-        let node = Rig::start(2).node;
+        let node = Rig::start().node;
         let leaked = node.budget().account("a").reserve(7);
         assert_eq!(
             node.check_invariants().unwrap_err().to_string(),

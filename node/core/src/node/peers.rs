@@ -6,24 +6,28 @@
 //! (docs/design/layouts.md#views). Requests of repair, handoff and operators, and requests to keep
 //! a hint, name no view and are served under any.
 
+pub(super) mod calls;
+pub(super) mod clocks;
+mod membership;
+mod slow_nodes;
+
+use std::time::Duration;
+
 use shoal_protocol::client::PROTOCOL_VERSIONS;
 use shoal_protocol::error::{RequestError, Resource};
-use shoal_protocol::id::{KeyspaceId, MetadataId, NodeId, Partition, ReplicationClass};
+use shoal_protocol::id::{MetadataId, NodeId, Tenant};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{
     NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
-    SyncedStores,
+    SyncedStore,
 };
 use shoal_protocol::repair::RepairRequest;
-use shoal_protocol::time::Instant;
-use shoal_storage::HintKey;
 
-use super::clocks::ClockReport;
-use super::work::{PassedWork, StepContext, refused};
-use super::{Node, PeerTag, Requester};
+use super::peers::clocks::ClockReport;
+use super::step::StepContext;
+use super::{Node, PeerTag};
 use crate::cluster::directory_check::{self, Claim};
-use crate::cluster::metadata::MetadataRequest;
-use crate::replica::IncomingRequest;
+use crate::cluster::metadata::{MetadataInput, MetadataRequest};
 use crate::rules::Rule;
 use crate::{decommission, gc};
 
@@ -40,18 +44,17 @@ impl Node {
             founded: self.cluster.metadata.state().formed().map(Layout::id),
             wall,
             agreed_wall: agreed,
-            event_loop: (0, self.config.workers_count),
         }
     }
 
     /// Returns the request that compares the cluster metadata, and tells the other node the time
-    /// and how far the stores are synced.
+    /// and how far the store is synced.
     pub(super) fn compare_metadata_request(&self, fingerprint: MetadataId) -> PeerRequest {
         let ClockReport { wall, agreed, trusted } = self.cluster.peers.clocks.report();
-        let held = self.cells.iter().map(|(_, replica)| replica.store().synced()).collect();
-        let synced = SyncedStores {
+        let held = self.replica.store().synced();
+        let synced = SyncedStore {
             boot_nonce: self.config.boot_nonce,
-            incarnation: self.cells.incarnation(),
+            incarnation: self.incarnation(),
             held,
         };
         PeerRequest::Node(NodeRequest::CompareMetadata {
@@ -108,55 +111,57 @@ impl Node {
         Ok(())
     }
 
-    /// Handles a request of another node that is not for a replica.
+    /// Handles a request of another node.
     pub(super) fn peer_call(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, call: PeerCall) {
-        // The worker has checked it, but the work that other workers have passed may have changed
-        // the horizon since.
-        let is_full = self.cells.waiting_count() >= self.config.limits.replica_requests_max;
-        if !self.admits_call(cx, peer, &call, is_full) {
+        if let Err(why) = self.check_call(peer.from, &call) {
+            tracing::debug!(node = %peer.from, reason = %why, "refused a request of a peer");
+            let differs = !matches!(why, Refusal::Overloaded { .. });
+            cx.out.push(peer.respond(PeerResponse::Refused(why)));
+            if differs {
+                self.notify_metadata(cx.now, MetadataInput::Differs(peer.from), cx.out);
+            }
             return;
         }
         let requester = peer.requester(&call);
         match call.request {
+            PeerRequest::Replica(request) => {
+                let deadline = cx.now.instant + Duration::from_millis(u64::from(call.deadline_ms));
+                self.serve(cx, requester, deadline, request);
+            }
             PeerRequest::Node(request) => self.on_node_request(cx, peer, request),
             PeerRequest::Repair(request) if self.is_put_off(cx, peer.from, &request) => {
-                cx.work.push_back(refused(requester, Refusal::overloaded(Resource::Cpu)));
+                cx.refuse(requester, Refusal::overloaded(Resource::Cpu));
             }
             PeerRequest::Repair(request) => {
                 self.on_anti_entropy_request(cx, peer.from, requester, request)
             }
-            PeerRequest::Replica(_) => unreachable!("the worker serves requests for replicas"),
         }
     }
 
-    /// Checks whether another node's request may be served. If not, refuses it. `is_full`: too many
-    /// requests wait in the cells.
-    pub(super) fn admits_call(
-        &self,
-        cx: &mut StepContext<'_>,
-        peer: PeerTag,
-        call: &PeerCall,
-        is_full: bool,
-    ) -> bool {
-        let is_for_node = matches!(call.request, PeerRequest::Node(_));
-        let needs_cell =
-            !is_for_node || matches!(call.request, PeerRequest::Node(NodeRequest::Refill { .. }));
-        let why = if !self.shares_horizon(peer.from, call) {
-            Refusal::OtherEpoch
-        } else if !is_for_node && call.view.is_some_and(|view| view != self.cluster.metadata.view())
-        {
-            Refusal::UnknownView
-        } else if needs_cell && is_full {
-            Refusal::overloaded(Resource::Disk)
-        } else {
-            return true;
-        };
-        if !matches!(why, Refusal::Overloaded { .. }) {
-            cx.pass(PassedWork::Differs(peer.from));
+    /// Checks whether another node's request may be served.
+    fn check_call(&self, from: NodeId, call: &PeerCall) -> Result<(), Refusal> {
+        if !self.shares_horizon(from, call) {
+            return Err(Refusal::OtherEpoch);
         }
-        tracing::debug!(node = %peer.from, reason = %why, "refused a request of a peer");
-        cx.out.push(peer.respond(PeerResponse::Refused(why)));
-        false
+        let is_for_node = matches!(call.request, PeerRequest::Node(_));
+        if !is_for_node && call.view.is_some_and(|view| view != self.cluster.metadata.view()) {
+            return Err(Refusal::UnknownView);
+        }
+        let needs_replica =
+            !is_for_node || matches!(call.request, PeerRequest::Node(NodeRequest::Refill { .. }));
+        if needs_replica && self.is_full_for(call.tenant) {
+            return Err(Refusal::overloaded(Resource::Disk));
+        }
+        Ok(())
+    }
+
+    /// Returns whether too many requests wait in the replica. A client with short queues can exceed
+    /// the limit by a reserve.
+    fn is_full_for(&self, tenant: Option<Tenant>) -> bool {
+        let count = self.replica.waiting_count();
+        let count_max = self.config.limits.replica_requests_max;
+        let has_reserve = |tenant| self.replica.queued_count(tenant).admits(count_max, count, 1);
+        count >= count_max && !tenant.is_some_and(has_reserve)
     }
 
     /// Returns whether a request is served at this node's horizon. A view includes the horizon, and
@@ -213,8 +218,8 @@ impl Node {
             NodeRequest::JoinMetadata { state } => {
                 return self.on_metadata_request(now, peer, MetadataRequest::Join(state), out);
             }
-            NodeRequest::ConfirmDirectory { stores, boot_nonce, earlier } => {
-                let claim = Claim { tag: peer, from: peer.from, stores, boot_nonce, earlier };
+            NodeRequest::ConfirmDirectory { store, boot_nonce, earlier } => {
+                let claim = Claim { tag: peer, from: peer.from, store, boot_nonce, earlier };
                 return self.notify_directory(now, directory_check::Input::Claimed(claim), out);
             }
             NodeRequest::NoteHandoff { target, partition, after } => {
@@ -231,7 +236,7 @@ impl Node {
             }
             NodeRequest::Regions(sync) => self.regions_report(cx, sync),
             NodeRequest::PauseTransactions(keyspaces, command) => {
-                self.pause_workers(now.instant, &keyspaces, command);
+                self.coordinator.pauses.apply(now.instant, &keyspaces, command);
                 PeerResponse::Same
             }
             NodeRequest::Time { is_slow } => self.on_timing_request(now, is_slow, out),
@@ -241,91 +246,6 @@ impl Node {
             }
         };
         cx.out.push(peer.respond(response));
-    }
-
-    /// Passes a request to the worker with the cell of its partition. A hint is first checked
-    /// against the limits of handoff.
-    pub(super) fn serve(
-        &mut self,
-        cx: &mut StepContext<'_>,
-        from: Requester,
-        deadline: Instant,
-        request: ReplicaRequest,
-    ) {
-        let partition = if let ReplicaRequest::StoreHint { target, place, delta } = &request {
-            self.check_store_hint(cx, HintKey { target: *target, place }, delta, from.tenant())
-        } else {
-            self.partition_of(&request)
-        };
-        match partition {
-            Ok(partition) => {
-                let incoming =
-                    IncomingRequest::new(from, deadline, partition, from.tenant(), request);
-                self.in_worker(self.worker_of(partition), |worker| {
-                    worker.dispatch_request(cx, incoming)
-                });
-            }
-            Err(why) => cx.work.push_back(refused(from, why)),
-        }
-    }
-
-    /// Returns the partition of the data that a request names.
-    pub(super) fn partition_of(&self, request: &ReplicaRequest) -> Result<Partition, Refusal> {
-        self.class_of(request.keyspace()).map(|class| request.partition(class))
-    }
-
-    /// Checks that the keyspace of a request exists, and that this node may serve its partition.
-    pub(super) fn check_holder(
-        &self,
-        IncomingRequest { from, partition, request, .. }: &IncomingRequest<Requester>,
-    ) -> Result<(), Refusal> {
-        // Hints are stored in partitions of other replication classes. So this also keeps them from
-        // being scanned.
-        if partition.class != self.class_of(request.keyspace())? {
-            return Err(Refusal::Malformed);
-        }
-        let rings = self.cluster.rings.as_ref().ok_or(Refusal::UnknownView)?;
-        let further = if let ReplicaRequest::Lookup(lookup) = request {
-            lookup.partitions.get(1..)
-        } else {
-            None
-        };
-        let further =
-            further.unwrap_or_default().iter().map(|&index| Partition { index, ..*partition });
-        if further.clone().any(|other| self.cells.id_of(other) != self.cells.id_of(*partition)) {
-            return Err(Refusal::Malformed);
-        }
-        let mut partitions = std::iter::once(*partition).chain(further);
-        let is_lax = || {
-            matches!(request, ReplicaRequest::Lookup(_)) && Rule::EachPartitionHasQuorum.is_broken()
-        };
-        if !partitions.clone().all(|each| rings.is_owner(self.config.node, each)) && !is_lax() {
-            return Err(Refusal::NotReplica);
-        }
-        if self.tombstone_gc.is_outdated() {
-            return Err(Refusal::NotSynced);
-        }
-        let is_relaxed = || from.is_relaxed() || Rule::StrictNeedsConfirmation.is_broken();
-        if !(self.directory_check.is_proven() || (is_relaxed() && self.serves_relaxed())) {
-            return Err(Refusal::NotSynced);
-        }
-        let view = self.rebalancing_view();
-        partitions.try_for_each(|each| {
-            self.rebalancing.check_may_serve(&view, each, request, from.is_repair())
-        })
-    }
-
-    /// Returns the replication class of a keyspace.
-    pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Result<ReplicationClass, Refusal> {
-        match self.cluster.metadata.keyspace_by_id(keyspace) {
-            Some(info) => Ok(info.spec.class),
-            None if self.cluster.metadata.state().is_dropped(keyspace) => {
-                Err(Refusal::Request(RequestError::KeyspaceGone { id: keyspace }))
-            }
-            // The keyspace may have been created a moment ago, and this node has not heard of it
-            // yet.
-            None => Err(Refusal::UnknownView),
-        }
     }
 }
 
@@ -339,17 +259,17 @@ mod tests {
     use shoal_protocol::object::{Object, Operation};
     use shoal_protocol::peer::{ApplyCause, EarlierProcess};
 
-    use super::super::rig::{CLASS, Rig, place_in};
+    use crate::node::rig::{CLASS, Rig, place_in};
     use shoal_protocol::time::Day;
-    use shoal_storage::{CellId, LoadedRow, RowKey, RowRead, RowsAt, StoreDone};
+    use shoal_storage::{LoadedRow, RowKey, RowRead, RowsAt, StoreDone};
 
     use super::*;
-    use crate::cluster::metadata::{MetadataInput, Stability};
+    use crate::cluster::metadata::Stability;
 
     #[test]
     fn the_dots_of_an_unused_delta_are_not_stored() {
-        let mut rig = Rig::start(1);
-        let place = place_in(rig.keyspace(), 0, 1);
+        let mut rig = Rig::start();
+        let place = place_in(rig.keyspace());
         let mut dots = Context::default();
         dots.insert_range(Actor::incarnation(5), 0, 7);
         let delta = Object::of_context(dots).encode();
@@ -360,7 +280,7 @@ mod tests {
                 delta: delta.clone(),
                 cause,
             }));
-            assert_eq!(rig.node.cells.waiting_count(), waiting_count, "{cause:?}");
+            assert_eq!(rig.node.replica.waiting_count(), waiting_count, "{cause:?}");
         }
         assert_eq!(rig.refusals, []);
     }
@@ -368,10 +288,10 @@ mod tests {
     /// No other node has an ack of the writes that a node has coordinated itself.
     #[test]
     fn a_copy_that_lacks_writes_which_its_original_has_coordinated_is_recognized() {
-        let mut original = Rig::start(1);
+        let mut original = Rig::start();
         original.is_storing = true;
-        let place = place_in(original.keyspace(), 0, 1);
-        let position = |rig: &Rig| rig.node.cells.get(CellId::HOME).store().synced();
+        let place = place_in(original.keyspace());
+        let position = |rig: &Rig| rig.node.replica.store().synced();
         let copied = position(&original);
         let operate = Operate {
             place,
@@ -384,7 +304,7 @@ mod tests {
         original.request(ClientRequest::Data(DataRequest::Operate(operate))).unwrap();
 
         let is_confirmed = |held| {
-            let mut witness = Rig::start(1);
+            let mut witness = Rig::start();
             let incarnation = Actor::incarnation(77);
             let mut comparison = original.node.compare_metadata_request(MetadataId(0));
             if let PeerRequest::Node(NodeRequest::CompareMetadata {
@@ -395,17 +315,14 @@ mod tests {
                 synced.incarnation = incarnation;
             }
             witness.peer_request(comparison);
-            let stores = vec![incarnation];
-            let earlier = vec![EarlierProcess {
-                boot_nonce: original.node.config.boot_nonce,
-                held: vec![held],
-            }];
+            let earlier =
+                vec![EarlierProcess { boot_nonce: original.node.config.boot_nonce, held }];
             witness.peer_request(PeerRequest::Node(NodeRequest::ConfirmDirectory {
-                stores,
+                store: Some(incarnation),
                 boot_nonce: 2,
                 earlier,
             }));
-            matches!(witness.peer_responses.last(), Some(PeerResponse::Processes { seen }) if seen[0].boot_nonce == 2)
+            witness.peer_responses.last() == Some(&PeerResponse::Process { boot_nonce: Some(2) })
         };
         assert_eq!([copied, position(&original)].map(is_confirmed), [false, true]);
     }
@@ -413,8 +330,8 @@ mod tests {
     /// Content from another horizon could bring back a value whose tombstone is purged.
     #[test]
     fn repair_of_another_horizon_is_refused() {
-        let mut rig = Rig::start(1);
-        let place = place_in(rig.keyspace(), 0, 1);
+        let mut rig = Rig::start();
+        let place = place_in(rig.keyspace());
         let delta = Object::default().encode();
         let request = PeerRequest::Replica(ReplicaRequest::Apply {
             place,
@@ -433,8 +350,8 @@ mod tests {
 
     #[test]
     fn only_a_limited_number_of_requests_waits_for_an_author() {
-        let mut rig = Rig::start(1);
-        let place = place_in(rig.keyspace(), 0, 1);
+        let mut rig = Rig::start();
+        let place = place_in(rig.keyspace());
         let operation = Box::new(Operation::CounterAdd { by: 1 });
         let key = RowKey::new(place.partition(CLASS), &place);
         let bind = PeerRequest::Replica(ReplicaRequest::Bind {
@@ -448,25 +365,22 @@ mod tests {
             seen_totals: None,
         });
         rig.peer_request(bind.clone());
-        rig.stored(
-            0,
-            StoreDone::Loaded {
-                rows: vec![LoadedRow { key, row: Some(RowRead::Absent) }],
-                at: RowsAt::default(),
-            },
-        );
+        rig.stored(StoreDone::Loaded {
+            rows: vec![LoadedRow { key, row: Some(RowRead::Absent) }],
+            at: RowsAt::default(),
+        });
 
         for _ in 0..4_096 {
             rig.peer_request(bind.clone());
         }
-        assert!((1..2_048).contains(&rig.node.cells.waiting_count()));
+        assert!((1..2_048).contains(&rig.node.replica.waiting_count()));
         assert_eq!(rig.refusals.last(), Some(&Refusal::overloaded(Resource::Requests)));
     }
 
     #[test]
     fn a_member_that_has_closed_a_day_takes_no_rows_of_a_removed_node() {
-        let mut rig = Rig::start(1);
-        let place = place_in(rig.keyspace(), 0, 1);
+        let mut rig = Rig::start();
+        let place = place_in(rig.keyspace());
         let apply = ReplicaRequest::Apply {
             place,
             delta: Object::default().encode(),
@@ -482,7 +396,7 @@ mod tests {
         let layout = rig.node.cluster.metadata.target().unwrap().id();
         news.members.entry(NodeId(1)).or_default().closed = Some((Day(5), Actor(7), layout));
         rig.node.notify_metadata(
-            super::super::rig::now(),
+            crate::node::rig::now(),
             MetadataInput::Stability(Box::new(news)),
             &mut effects,
         );

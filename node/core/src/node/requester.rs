@@ -1,4 +1,4 @@
-//! The senders of requests to this node's replicas, to which the responses go back.
+//! The senders of requests to this node's replica, to which the responses go back.
 
 use shoal_protocol::id::{RequestId, Tenant};
 

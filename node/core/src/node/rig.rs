@@ -1,9 +1,9 @@
 //! A node without a host, for tests of this module.
 //!
-//! Leases and blobs are durable at once, and the stores are empty. Only reads of hints are
-//! completed; the test sees which cells were asked for other objects.
+//! Leases and blobs are durable at once, and the store is empty. Only reads of hints are
+//! completed, unless `is_storing` is set.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, Refusal};
 use shoal_protocol::time::{Instant, Now, WallTime};
 use shoal_storage::{
-    CellId, DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RepairEvent, RowRead, RowsAt,
+    DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RepairEvent, RowRead, RowsAt,
     ScannedRows, StoreDone, StoreEffect, StoreLeases, WalEffect, is_hint_partition,
 };
 
@@ -27,8 +27,6 @@ use super::{Caller, ConnectionId, Effect, Input, LinkId, Node, NodeConfig, NodeL
 /// Node 1, the only node of its cluster.
 pub(super) struct Rig {
     pub(super) node: Node,
-    /// Cells that were asked to read objects.
-    pub(super) reads: BTreeSet<CellId>,
     pub(super) client_responses: Vec<Result<ClientResponse, RequestError>>,
     /// Refusals that were sent to other nodes.
     pub(super) refusals: Vec<Refusal>,
@@ -36,8 +34,6 @@ pub(super) struct Rig {
     pub(super) peer_responses: Vec<PeerResponse>,
     /// Whether all reads of rows are completed, and WAL records are synced at once.
     pub(super) is_storing: bool,
-    /// The connection of the next request, which chooses its worker.
-    pub(super) connection: ConnectionId,
     /// The time of the next input. It passes only while a client waits for its response.
     now: Now,
     /// WAL records that were synced.
@@ -45,22 +41,19 @@ pub(super) struct Rig {
 }
 
 impl Rig {
-    pub(super) fn start(cells: u8) -> Self {
-        Self::with(config(), cells)
+    pub(super) fn start() -> Self {
+        Self::with(config())
     }
 
-    pub(super) fn with(config: NodeConfig, cells: u8) -> Self {
-        let stores = (0..cells).map(|cell| recovered(cell, 0)).collect();
+    pub(super) fn with(config: NodeConfig) -> Self {
         let mut effects = Vec::new();
-        let node = Node::new(config, stores, [1; 32], now(), &mut effects).unwrap();
+        let node = Node::new(config, recovered(0), [1; 32], now(), &mut effects).unwrap();
         let mut rig = Self {
             node,
-            reads: BTreeSet::new(),
             client_responses: Vec::new(),
             refusals: Vec::new(),
             peer_responses: Vec::new(),
             is_storing: false,
-            connection: ConnectionId(1),
             now: now(),
             appended_count: 0,
         };
@@ -71,38 +64,30 @@ impl Rig {
     pub(super) fn handle(&mut self, input: Input) {
         let mut effects = Vec::new();
         self.node.handle(self.now, input, &mut effects);
-        for worker in self.node.worker_ids() {
-            while self.node.may_resume(worker, self.now.instant) {
-                self.node.handle(self.now, Input::Resume { worker }, &mut effects);
-            }
+        while self.node.may_resume(self.now.instant) {
+            self.node.handle(self.now, Input::Resume, &mut effects);
         }
         self.perform(effects);
     }
 
-    pub(super) fn stored(&mut self, cell: u8, done: StoreDone) {
-        self.handle(Input::Stored { cell: CellId(cell), done });
+    pub(super) fn stored(&mut self, done: StoreDone) {
+        self.handle(Input::Stored(done));
     }
 
     pub(super) fn perform(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
-                Effect::Store { cell, effect: StoreEffect::Wal(WalEffect::Lease(leases)) } => {
-                    self.stored(cell.0, StoreDone::Leased(leases));
+                Effect::Store(StoreEffect::Wal(WalEffect::Lease(leases))) => {
+                    self.stored(StoreDone::Leased(leases));
                 }
-                Effect::Store {
-                    cell,
-                    effect: StoreEffect::Wal(WalEffect::Persist { persist_id, .. }),
-                } => {
-                    assert!(cell.is_home(), "only the home store keeps blobs");
-                    self.stored(cell.0, StoreDone::Persisted { persist_id });
+                Effect::Store(StoreEffect::Wal(WalEffect::Persist { persist_id, .. })) => {
+                    self.stored(StoreDone::Persisted { persist_id });
                 }
-                Effect::Store { cell, effect: StoreEffect::Wal(WalEffect::Append(record)) }
-                    if self.is_storing =>
-                {
+                Effect::Store(StoreEffect::Wal(WalEffect::Append(record))) if self.is_storing => {
                     self.appended_count += 1;
-                    self.stored(cell.0, StoreDone::Synced { through: record.lsn, wal_end: 0 });
+                    self.stored(StoreDone::Synced { through: record.lsn, wal_end: 0 });
                 }
-                Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Load { keys }) }
+                Effect::Store(StoreEffect::Reads(ReadEffect::Load { keys }))
                     if self.is_storing
                         || keys.iter().all(|key| is_hint_partition(key.partition())) =>
                 {
@@ -110,23 +95,19 @@ impl Rig {
                         .into_iter()
                         .map(|key| LoadedRow { key, row: Some(RowRead::Absent) })
                         .collect();
-                    self.stored(cell.0, StoreDone::Loaded { rows, at: RowsAt::default() });
+                    self.stored(StoreDone::Loaded { rows, at: RowsAt::default() });
                 }
-                Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Load { .. }) } => {
-                    self.reads.insert(cell);
-                }
-                Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Scan(request)) } => {
+                Effect::Store(StoreEffect::Reads(ReadEffect::Scan(request))) => {
                     let id = request.id;
                     let at = RowsAt::default();
                     let rows = Vec::new();
                     let nothing = ScannedRows { id, rows, suspect: None, finished: true, at };
-                    self.stored(cell.0, StoreDone::Scanned(nothing));
+                    self.stored(StoreDone::Scanned(nothing));
                 }
-                Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Partitions) } => {
-                    self.stored(
-                        cell.0,
-                        StoreDone::Repair(RepairEvent::Partitions { partitions: BTreeMap::new() }),
-                    );
+                Effect::Store(StoreEffect::Reads(ReadEffect::Partitions)) => {
+                    self.stored(StoreDone::Repair(RepairEvent::Partitions {
+                        partitions: BTreeMap::new(),
+                    }));
                 }
                 Effect::RespondToClient { result, .. } => self.client_responses.push(result),
                 Effect::RespondToPeer { response: PeerResponse::Refused(why), .. } => {
@@ -141,7 +122,7 @@ impl Rig {
                 | Effect::End(_)
                 | Effect::FetchIssuerKeys(_)
                 | Effect::Traced(_)
-                | Effect::Store { .. } => {}
+                | Effect::Store(_) => {}
             }
         }
     }
@@ -165,7 +146,7 @@ impl Rig {
             principal: Arc::new(principal),
             ..Caller::operator(Actor::session(30_000, 1))
         };
-        let connection = self.connection;
+        let connection = ConnectionId(1);
         let request = RequestId(1);
         self.handle(Input::ClientCall { connection, request, caller, call });
         let began = self.now.instant;
@@ -228,27 +209,20 @@ pub(super) fn spec() -> KeyspaceSpec {
     }
 }
 
-/// Returns a place whose partition is in number `cell` of `cells`.
-pub(super) fn place_in(keyspace: KeyspaceId, cell: u8, cells: u8) -> Place {
-    let places = (0..).map(|number: u32| Place {
-        keyspace,
-        collection: "".into(),
-        key: number.to_string().into_bytes().into(),
-    });
-    let is_there =
-        |place: &Place| place.partition(CLASS).index % u16::from(cells) == u16::from(cell);
-    places.into_iter().find(is_there).unwrap()
+/// Returns some place in a keyspace.
+pub(super) fn place_in(keyspace: KeyspaceId) -> Place {
+    Place { keyspace, collection: "".into(), key: "0".into() }
 }
 
 pub(super) fn now() -> Now {
     Now { instant: Instant(1_000_000), wall: WallTime(1_800_000_000_000) }
 }
 
-pub(super) fn recovered(cell: u8, damaged_records: usize) -> Recovered {
+pub(super) fn recovered(damaged_records: usize) -> Recovered {
     Recovered {
         created: false,
         cluster: Some(ClusterId(1)),
-        leases: StoreLeases { incarnation: Actor(100 + u64::from(cell)), lsns_end: 0 },
+        leases: StoreLeases { incarnation: Actor(100), lsns_end: 0 },
         memtable: Memtable::default(),
         free_space: DiskSpace::Enough,
         rows: RowsAt::default(),
@@ -273,7 +247,6 @@ pub(super) fn config() -> NodeConfig {
         found_alone: true,
         from_snapshot: false,
         boot_nonce: 1,
-        workers_count: 1,
         allocations: None,
         data_dir: String::new(),
         small_window_bytes: None,

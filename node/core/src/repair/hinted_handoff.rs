@@ -181,17 +181,11 @@ impl Handoff {
         }
     }
 
-    /// Ends the jobs of a store that was opened again, and drops the counts of its hints, which the
-    /// node then searches for again.
-    pub fn reopened(&mut self, now: Instant, is_of_store: impl Fn(Partition) -> bool) {
-        let of_store = |job: &HandoffJob| is_of_store(job.partition);
-        let jobs: Vec<JobId> =
-            self.jobs.iter().filter(|(_, job)| of_store(job)).map(|(id, _)| *id).collect();
-        for job in jobs {
-            self.fail(now, job);
-        }
-        self.hints.forget(is_of_store);
-        self.plan(now);
+    /// Ends all jobs because the store was opened again, and drops the counts of its hints, which
+    /// the node then searches for again.
+    pub fn reopened(&mut self, now: Instant) {
+        self.hints.forget_all();
+        self.restart(now);
     }
 
     /// Ends all jobs, and drops the pages that they have read.

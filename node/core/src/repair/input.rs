@@ -99,7 +99,7 @@ pub enum RepairInput {
     Verified { partition: Partition, report: Box<VerifyReport> },
     /// The refill counts of every `Refill` so far are durable.
     Refilled,
-    /// A store of this node has failed, so requests to it may stay without a response.
+    /// The store has failed, so requests to it may stay without a response.
     Failed,
 }
 
@@ -118,7 +118,6 @@ pub enum RepairEffect {
     /// refusal as `Response`.
     Ingest {
         request_id: RequestId,
-        partition: Partition,
         /// Each row with its object in canonical bytes.
         rows: Vec<(RowKey, Bytes)>,
     },

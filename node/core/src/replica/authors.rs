@@ -22,7 +22,7 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::RowKey;
 
-/// The authors of one cell.
+/// The authors of one replica.
 #[derive(Debug)]
 pub(super) struct Authors {
     /// The random number of this process.

@@ -5,8 +5,7 @@
 //! written. So each process has an actor of its own, and replaces it when rows may have lost
 //! writes. Nothing is stored, and no other node is asked.
 //! Source: docs/design/data-model.md#actors.
-//! Invariant: a partition never returns to an earlier actor. The cells of a process share actors,
-//! but no key.
+//! Invariant: a partition never returns to an earlier actor.
 
 use std::collections::BTreeMap;
 

@@ -8,7 +8,6 @@
 //! lower one. Counts only grow.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use shoal_protocol::codec;
@@ -25,9 +24,9 @@ pub(crate) struct Refills {
     writing: Option<PersistId>,
 }
 
-/// The refill counts that are durable. Clones share them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct DurableRefills(Arc<RefillCounts>);
+/// The refill counts that are durable.
+#[derive(Debug, Default)]
+pub(crate) struct DurableRefills(RefillCounts);
 
 impl DurableRefills {
     /// Returns how often this incarnation of a node has refilled a partition.
@@ -46,13 +45,6 @@ impl DurableRefills {
     /// Returns the latest store generation of a node that is noted for a partition.
     pub(crate) fn latest(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
         self.0.get(&(node, partition)).copied()
-    }
-
-    /// Becomes a clone of `other`, unless it is one already.
-    pub(crate) fn follow(&mut self, other: &Self) {
-        if !Arc::ptr_eq(&self.0, &other.0) {
-            self.clone_from(other);
-        }
     }
 }
 
@@ -82,7 +74,7 @@ impl Refills {
             .into_iter()
             .map(|(node, partition, store)| ((node, partition), store))
             .collect();
-        let durable = DurableRefills(Arc::new(noted.clone()));
+        let durable = DurableRefills(noted.clone());
         let opened = Self { durable, noted, writing: None };
         if opened.bytes() != stored {
             return Err(damaged("not canonical".into()));
@@ -131,7 +123,7 @@ impl Refills {
     pub(crate) fn persisted(&mut self, persist_id: PersistId) -> bool {
         let is_ours = self.writing.take_if(|open| *open == persist_id).is_some();
         if is_ours {
-            self.durable = DurableRefills(Arc::new(self.noted.clone()));
+            self.durable = DurableRefills(self.noted.clone());
         }
         is_ours
     }

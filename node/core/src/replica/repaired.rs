@@ -39,17 +39,6 @@ impl Repaired {
         joined.keys += 1;
         joined.bytes += bytes as u64;
     }
-
-    /// Adds the counts of another cell.
-    pub fn add(&mut self, other: &Self) {
-        let mine = [&mut self.read_repair, &mut self.handoff, &mut self.anti_entropy];
-        for (mine, theirs) in
-            mine.into_iter().zip([other.read_repair, other.handoff, other.anti_entropy])
-        {
-            mine.keys += theirs.keys;
-            mine.bytes += theirs.bytes;
-        }
-    }
 }
 
 impl<T: Clone> Replica<T> {

@@ -10,7 +10,6 @@ use shoal_protocol::time::Instant;
 use shoal_storage::SizedCollection;
 
 use super::{Audience, ReportView};
-use crate::coordinator::Coordinator;
 
 impl<T: Copy> ReportView<'_, T> {
     /// Returns the largest collections in descending order, with the names of their keyspaces.
@@ -18,7 +17,7 @@ impl<T: Copy> ReportView<'_, T> {
         &self,
     ) -> impl Iterator<Item = (&KeyspaceName, &SizedCollection)> {
         // Each collection is in one partition, so none is listed twice.
-        let mut largest: Vec<_> = self.stores.largest.iter().collect();
+        let mut largest: Vec<_> = self.store.largest.iter().collect();
         largest.sort_by_key(|one| Reverse(one.bytes));
         let named = largest
             .into_iter()
@@ -54,7 +53,7 @@ impl<T: Copy> ReportView<'_, T> {
         now: Instant,
         audience: Audience,
     ) -> impl Iterator<Item = String> {
-        Coordinator::hot_spots(&self.coordinators, now).into_iter().filter_map(move |hot| {
+        self.coordinator.hot_spots(now).into_iter().filter_map(move |hot| {
             let info = self.view.metadata.keyspace_by_id(hot.keyspace)?;
             let any = Partition { class: info.spec.class, index: 0 };
             let subject = match &hot.key {

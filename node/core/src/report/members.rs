@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::client::{MemberStatus, NodeEndpoint, Routes};
 use shoal_protocol::healing::RepairProgress;
-use shoal_protocol::id::{Actor, NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
-use shoal_protocol::layout::{NodeRole, StoreMark};
+use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
+use shoal_protocol::layout::NodeRole;
 use shoal_protocol::member::{Liveness, Member, MemberCondition, Presence};
 
 use super::OperatorView;
@@ -20,9 +20,7 @@ impl OperatorView<'_> {
         // names it, it lacks data.
         let is_other_store = |member: &Member| {
             let named = layout.and_then(|layout| layout.stores().get(&member.node));
-            let is_other =
-                |(mark, incarnation): (&StoreMark, Actor)| mark.incarnation != incarnation;
-            lists(member.node) && named.zip(member.incarnation()).is_some_and(is_other)
+            lists(member.node) && named.is_some_and(|mark| mark.incarnation != member.incarnation)
         };
 
         let others = self.gossip.members().map(|(member, liveness)| MemberStatus {
@@ -30,7 +28,7 @@ impl OperatorView<'_> {
             liveness,
             linked: self.linked.contains_key(&member.node),
             version: member.version.clone(),
-            incarnation: member.incarnation(),
+            incarnation: Some(member.incarnation),
             in_layout: lists(member.node),
             catching_up: self.replaced.contains_key(&member.node) || is_other_store(member),
             presence: member.presence,
@@ -60,7 +58,7 @@ impl OperatorView<'_> {
         let me = MemberStatus {
             endpoint: self.endpoint(self.own.node),
             liveness: Liveness::Alive,
-            linked: self.state.any_serves,
+            linked: self.state.is_store_serving,
             version: self.own.version.to_owned(),
             incarnation: Some(self.state.incarnation),
             in_layout: lists(self.own.node),

@@ -16,7 +16,7 @@ use shoal_storage::{DiskSpace, RowCounts, SizedCollection};
 use super::{Audience, ReportView, StoreMetrics};
 use crate::admission::CredentialUsage;
 use crate::cluster::ring::partitions;
-use crate::coordinator::{Coordinator, CoordinatorMetrics, HotCollection, Times};
+use crate::coordinator::{CoordinatorMetrics, HotCollection, Times};
 use crate::repair::Moved;
 use crate::replica::RepairCount;
 
@@ -46,12 +46,14 @@ impl<T: Copy> ReportView<'_, T> {
         let name = |keyspace: KeyspaceId| {
             self.view.metadata.keyspace_by_id(keyspace).map(|info| info.name.clone())
         };
-        let hottest = Coordinator::hottest(&self.coordinators)
+        let hottest = self
+            .coordinator
+            .hottest()
             .into_iter()
             .filter_map(|hot| Some((name(hot.keyspace)?, hot)));
         NodeMetrics {
             status: self.status(now, Audience::Anyone),
-            requests: self.coordinators.iter().map(|one| one.metrics()).sum(),
+            requests: self.coordinator.metrics().clone(),
             hottest: hottest.collect(),
             tenants,
             regions: self.region_links(now, None),
@@ -60,7 +62,7 @@ impl<T: Copy> ReportView<'_, T> {
                 .map(|(keyspace, one)| (keyspace.clone(), one.clone()))
                 .collect(),
             keyspaces: self
-                .stores
+                .store
                 .keyspaces
                 .iter()
                 .filter_map(|(id, counts)| Some((name(*id)?, *counts)))
@@ -78,9 +80,8 @@ impl<T: Copy> ReportView<'_, T> {
             held_s: now.since(clean.since).as_secs(),
         });
         let metrics = anti_entropy.metrics();
-        let joined = self.stores.repaired;
-        let lingering_count: usize =
-            self.coordinators.iter().map(|one| one.lingering_count()).sum();
+        let joined = self.store.repaired;
+        let lingering_count = self.coordinator.lingering_count();
 
         RepairReport {
             anti_entropy: exchanges.collect(),
@@ -121,13 +122,13 @@ impl<T: Copy> ReportView<'_, T> {
                 || partitions(class).map(|partition| u16::from(owns(partition))).sum::<u16>();
             let partitions_count = *owned_counts.entry(class).or_insert_with(count_owned);
             let RowCounts { live, bytes, .. } =
-                self.stores.keyspaces.get(&info.id).copied().unwrap_or_default();
+                self.store.keyspaces.get(&info.id).copied().unwrap_or_default();
             keyspaces.push((info.id, KeyspaceRows { live_count: live, bytes, partitions_count }));
         }
 
-        let requests: CoordinatorMetrics = self.coordinators.iter().map(|one| one.metrics()).sum();
+        let requests = self.coordinator.metrics();
         let count = |times: &Times| times.buckets().map(|(_, count)| count).sum::<u64>();
-        let bytes = self.stores.keyspaces.values().map(|counts| counts.bytes).sum();
+        let bytes = self.store.keyspaces.values().map(|counts| counts.bytes).sum();
         NodeTotals {
             reads_count: count(&requests.reads),
             writes_count: count(&requests.writes),
@@ -143,14 +144,10 @@ impl<T: Copy> ReportView<'_, T> {
     ) -> Vec<(String, u64)> {
         let allocations = self.allocations.map(|read| ("allocations".to_owned(), read()));
         let mut metrics = vec![
-            (
-                "requests_in_flight".into(),
-                self.coordinators.iter().map(|one| one.in_flight() as u64).sum(),
-            ),
+            ("requests_in_flight".into(), self.coordinator.in_flight() as u64),
             ("client_held_bytes".into(), self.budget.held() as u64),
-            ("replica_requests_waiting".into(), self.stores.waiting_count as u64),
+            ("replica_requests_waiting".into(), self.store.waiting_count as u64),
             ("keyspaces".into(), self.view.metadata.keyspaces().len() as u64),
-            ("stores".into(), u64::from(self.stores.count)),
             (
                 "last_backup_timestamp_seconds".into(),
                 self.view.metadata.state().last_backup().0 / 1_000,
@@ -169,18 +166,18 @@ impl<T: Copy> ReportView<'_, T> {
                 "gossip_over_limits".into(),
                 self.view.gossip.dropped().members + self.view.gossip.dropped().relays,
             ),
-            ("storage_pressure_percent".into(), (self.stores.pressure.min(1.0) * 100.0) as u64),
-            ("writes_near_limits".into(), self.stores.writes_near_limits),
+            ("storage_pressure_percent".into(), (self.store.pressure.min(1.0) * 100.0) as u64),
+            ("writes_near_limits".into(), self.store.writes_near_limits),
             ("conditional_rounds".into(), self.proposer.rounds),
             ("conditional_prepares".into(), self.proposer.prepares),
             ("conditional_retries".into(), self.proposer.retries),
             ("conditional_unknown".into(), self.proposer.unknown),
             ("large_collections".into(), self.large_collections().count() as u64),
-            ("disk_reusing".into(), u64::from(self.stores.disk_space == DiskSpace::Reused)),
-            ("disk_low".into(), u64::from(self.stores.disk_space >= DiskSpace::Low)),
+            ("disk_reusing".into(), u64::from(self.store.disk_space == DiskSpace::Reused)),
+            ("disk_low".into(), u64::from(self.store.disk_space >= DiskSpace::Low)),
         ];
 
-        let StoreMetrics { written, wal_bytes, memory, .. } = &self.stores;
+        let StoreMetrics { written, wal_bytes, memory, .. } = &self.store;
         let storage = [
             ("storage_wal_bytes_written", *wal_bytes),
             ("storage_rows_bytes_written", written.rows_bytes),
@@ -213,8 +210,8 @@ impl<T: Copy> ReportView<'_, T> {
             if horizon.is_none() { 0 } else { today.previous().0.saturating_sub(horizon.0) };
         [
             ("horizon_late_days", late_days.into()),
-            ("gc_purged_rows", self.stores.purged.keys),
-            ("gc_purged_bytes", self.stores.purged.bytes),
+            ("gc_purged_rows", self.store.purged.keys),
+            ("gc_purged_bytes", self.store.purged.bytes),
             ("set_aside_directories", self.view.state.set_aside.len() as u64),
         ]
     }
@@ -222,7 +219,7 @@ impl<T: Copy> ReportView<'_, T> {
     fn row_metrics(&self) -> [(&'static str, u64); 11] {
         let mut kept = RowCounts::default();
         let mut dropped = RowCounts::default();
-        for (keyspace, counts) in &self.stores.keyspaces {
+        for (keyspace, counts) in &self.store.keyspaces {
             let sum = if self.view.metadata.state().is_dropped(*keyspace) {
                 &mut dropped
             } else {
@@ -236,18 +233,18 @@ impl<T: Copy> ReportView<'_, T> {
             ("expired_rows", kept.expired),
             ("dropped_rows", dropped.rows()),
             ("rows_bytes", kept.bytes + dropped.bytes),
-            ("rows_files", self.stores.files_count),
-            ("rows_files_bytes", self.stores.files_bytes),
-            ("reclaimable_bytes", self.stores.reclaimable_bytes),
-            ("index_entries", self.stores.indexes.entries),
-            ("index_bytes", self.stores.indexes.bytes),
-            ("index_left_rows", self.stores.indexes.rows_left),
+            ("rows_files", self.store.files_count),
+            ("rows_files_bytes", self.store.files_bytes),
+            ("reclaimable_bytes", self.store.reclaimable_bytes),
+            ("index_entries", self.store.indexes.entries),
+            ("index_bytes", self.store.indexes.bytes),
+            ("index_left_rows", self.store.indexes.rows_left),
         ]
     }
 
     fn repair_metrics(&self, now: Instant, progress: &RepairProgress) -> Vec<(String, u64)> {
         let metrics = self.repair.metrics();
-        let repaired = self.stores.repaired;
+        let repaired = self.store.repaired;
         let stalled = self.failing_repairs(now).into_iter().filter(|failing| failing.is_stalled);
         let named = [
             ("anti_entropy_exchanges", metrics.exchanges_count),

@@ -11,7 +11,7 @@ use super::ReportView;
 use crate::decommission::has_left_all_layouts;
 
 impl<T: Copy> ReportView<'_, T> {
-    /// Checks that a node whose stores work is ready.
+    /// Checks that a node whose store works is ready.
     pub(super) fn check_ready(&self) -> Result<(), String> {
         if let Some(warning) = self.left_warning() {
             return Err(warning);

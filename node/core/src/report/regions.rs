@@ -18,11 +18,9 @@ impl<T: Copy> ReportView<'_, T> {
     /// part.
     pub(crate) fn region_links(&self, now: Instant, sync: Option<u64>) -> Vec<RegionLink> {
         let link = |(region, nodes): (&str, BTreeSet<NodeId>)| {
-            let relays = self
-                .coordinators
-                .iter()
-                .filter_map(|one| one.oldest_write_to(|to| nodes.contains(&to)));
-            let oldest = relays.chain(self.repair.oldest_backlog(region)).min().unwrap_or(now);
+            let relay = self.coordinator.oldest_write_to(|to| nodes.contains(&to));
+            let oldest =
+                relay.into_iter().chain(self.repair.oldest_backlog(region)).min().unwrap_or(now);
             let compared = self.repair.compared_age(now, region);
             RegionLink {
                 to: region.to_owned(),

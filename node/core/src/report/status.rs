@@ -8,7 +8,7 @@ use shoal_protocol::member::Presence;
 use shoal_protocol::time::Instant;
 use shoal_storage::DiskSpace;
 
-use super::{OwnSettings, ReportView, StoreMetrics};
+use super::{OwnSettings, ReportView};
 use crate::cluster::metadata::ClusterMetadata;
 use crate::coordinator::{clock_dispute, clock_step};
 use crate::decommission::DRAINING;
@@ -71,7 +71,7 @@ impl<T: Copy> ReportView<'_, T> {
         warnings.extend(self.collection_warnings(audience));
         warnings.extend(self.hot_warnings(now, audience));
         warnings.extend(self.left_warning());
-        if self.stores.has_slow_disk {
+        if self.store.has_slow_disk {
             warnings.push(format!(
                 "{} has a slow disk: writes often wait long for their sync; check the device and what else uses it \
                  (docs/runbooks/growing.md#a-node-is-slow)",
@@ -98,19 +98,14 @@ impl<T: Copy> ReportView<'_, T> {
     }
 
     fn serving(&self) -> Result<(), String> {
-        let StoreMetrics { failed_count, stalled_count, count, .. } = self.stores;
         if let Some(warning) = &self.view.state.damage_warning {
             return Err(format!("storage failed: {warning}"));
         }
-        if failed_count > 0 {
-            return Err(format!(
-                "storage failed and is being reopened ({failed_count} of {count} stores); see the node's log"
-            ));
+        if !self.view.state.is_store_serving {
+            return Err("storage failed and is being reopened; see the node's log".into());
         }
-        if stalled_count > 0 {
-            return Err(format!(
-                "the disk hangs: writes are not synced ({stalled_count} of {count} stores); check the device"
-            ));
+        if self.store.is_stalled {
+            return Err("the disk hangs: writes are not synced; check the device".into());
         }
         if self.health.waits_for_duplicate {
             return Err(
@@ -138,13 +133,13 @@ impl<T: Copy> ReportView<'_, T> {
     /// Returns warnings about limits that are near, and about work that does not go on.
     fn warnings(&self) -> Vec<String> {
         let mut warnings = self.absence_warnings();
-        if self.stores.pressure > 0.0 {
+        if self.store.pressure > 0.0 {
             warnings.push(
                 "memtables are more than half full: write backpressure is on; if this lasts, write less or add nodes"
                     .into(),
             );
         }
-        match self.stores.disk_space {
+        match self.store.disk_space {
             DiskSpace::Enough | DiskSpace::Reused => {}
             DiskSpace::Scarce => {
                 warnings.push(

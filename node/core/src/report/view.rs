@@ -54,10 +54,10 @@ pub(crate) struct OwnSettings<'a> {
 
 /// The state of this node as a member.
 pub(crate) struct OwnState {
-    /// The durable incarnation of the home store.
+    /// The durable incarnation of the store.
     pub(crate) incarnation: Actor,
     /// Whether at least one store serves.
-    pub(crate) any_serves: bool,
+    pub(crate) is_store_serving: bool,
     /// Whether this node has all its data.
     pub(crate) is_synced: bool,
     pub(crate) presence: Presence,
@@ -73,14 +73,13 @@ pub(crate) struct OwnState {
 pub(crate) struct ReportView<'a, T> {
     pub(crate) view: OperatorView<'a>,
     pub(crate) health: NodeHealth<'a>,
-    pub(crate) stores: StoreMetrics,
-    /// One for each worker.
-    pub(crate) coordinators: Vec<&'a Coordinator<T>>,
+    pub(crate) store: StoreMetrics,
+    pub(crate) coordinator: &'a Coordinator<T>,
     pub(crate) proposer: ProposerMetrics,
     pub(crate) budget: &'a Budget,
     pub(crate) repair: &'a Repair,
     pub(crate) handoff: &'a Handoff,
-    /// Whether a store may have hints that `handoff` does not know yet.
+    /// Whether the store may have hints that `handoff` does not know yet.
     pub(crate) is_searching_hints: bool,
     pub(crate) quotas: &'a crate::cluster::quotas::Quotas,
     /// Notices of pending handoffs that other nodes have not confirmed.
@@ -126,32 +125,27 @@ pub(crate) struct NodeHealth<'a> {
     pub(crate) wall: WallTime,
 }
 
-/// The metrics of all stores and their replicas together.
+/// The metrics of the store and its replica.
 pub(crate) struct StoreMetrics {
-    pub(crate) count: u8,
-    /// Stores that have failed, and are being reopened.
-    pub(crate) failed_count: usize,
-    /// Stores whose disk has synced nothing for long.
-    pub(crate) stalled_count: usize,
-    /// Whether the syncs of any store are often slow.
+    /// Whether the disk has synced nothing for long.
+    pub(crate) is_stalled: bool,
+    /// Whether syncs are often slow.
     pub(crate) has_slow_disk: bool,
-    /// Requests that wait in replicas.
+    /// Requests that wait in the replica.
     pub(crate) waiting_count: usize,
-    /// The highest pressure of any store.
     pub(crate) pressure: f32,
-    /// The space on the fullest disk.
     pub(crate) disk_space: DiskSpace,
     /// Writes to objects that are close to a limit.
     pub(crate) writes_near_limits: u64,
     /// Bytes written to the rows.
     pub(crate) written: WriteVolume,
-    /// Bytes written to the WALs since each was opened.
+    /// Bytes written to the WAL since it was opened.
     pub(crate) wal_bytes: u64,
     pub(crate) memory: Memory,
     pub(crate) repaired: Repaired,
     /// The rows of each keyspace, also of dropped ones that are not removed yet.
     pub(crate) keyspaces: BTreeMap<KeyspaceId, RowCounts>,
-    /// The largest collections of each store.
+    /// Some of the largest collections.
     pub(crate) largest: Vec<SizedCollection>,
     /// The number of rows files, the space that they take, and the free space inside them.
     pub(crate) files_count: u64,

@@ -2,14 +2,13 @@
 //! principals of verified tokens, and keyspaces by name.
 //!
 //! Shape: the whole node has one cache, because a proxy sends the requests of any user on any
-//! connection. HTTP tasks read it. Event loops fill it while they hold the node, and empty it when
+//! connection. HTTP tasks read it. The event loop fills it, and empties it when
 //! the metadata has changed.
 //! Source: docs/decisions/0082.
 //! Invariants: only successes are kept. The event loop still checks each request for expiry and
 //! revocation.
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use shoal_core::node::Principal;
@@ -24,8 +23,6 @@ use super::{PresentedCredentials, PresentedToken};
 /// The results that hold for one version of the cluster metadata.
 #[derive(Default)]
 pub(crate) struct MetadataCache {
-    /// Changes only while one loop has the whole node.
-    version: AtomicU64,
     entries: RwLock<CacheEntries>,
 }
 
@@ -45,13 +42,9 @@ struct TokenKey {
 }
 
 impl MetadataCache {
-    /// Empties the cache if the metadata has another version. A loop calls this before it releases
-    /// the node.
-    pub(crate) fn follow(&self, version: u64) {
-        if self.version.load(Relaxed) != version {
-            self.version.store(version, Relaxed);
-            *self.write() = CacheEntries::default();
-        }
+    /// Empties the cache, because the metadata has changed.
+    pub(crate) fn clear(&self) {
+        *self.write() = CacheEntries::default();
     }
 
     /// Marks credentials as verified, if the same ones were verified before and have not expired.
@@ -149,7 +142,6 @@ mod tests {
         };
         keep(&cache, "ada");
         keep(&cache, "bob");
-        cache.follow(0);
         for name in ["ada", "bob"] {
             assert_eq!(recalled(presented(name, 1, true), WallTime(0)).as_deref(), Some(name));
         }
@@ -159,7 +151,7 @@ mod tests {
             assert_eq!(recalled(other, WallTime(0)), None);
         }
         assert_eq!(recalled(presented("ada", 1, true), END), None);
-        cache.follow(1);
+        cache.clear();
         assert_eq!(recalled(presented("ada", 1, true), WallTime(0)), None);
     }
 

@@ -81,7 +81,7 @@ impl<'a> IssuerLookup<'a> {
 /// Returns the keys that can have signed a token. A `kid` is only a hint: keys can share one, or
 /// have none (RFC 7517 §4.5). If no named key has the token's algorithm, returns one that explains
 /// the refusal.
-fn keys_of<'a>(token: &Jwt<'_>, keys: &'a [IssuerKey]) -> Vec<&'a PublicKey> {
+pub(super) fn keys_of<'a>(token: &Jwt<'_>, keys: &'a [IssuerKey]) -> Vec<&'a PublicKey> {
     let kid = &token.header.kid;
     let others = keys.iter().filter(|one| one.kid.is_none() != kid.is_none());
     let named = keys.iter().filter(|one| one.kid == *kid).chain(others).map(|one| &one.key);

@@ -23,6 +23,14 @@ pub(super) struct Jwt<'a> {
     payload: Vec<u8>,
     message: &'a str,
     signature: &'a str,
+    /// The keys against which another thread has checked the signature.
+    pub(super) checked: &'a [CheckedSignature],
+}
+
+/// The result of `Jwt::is_signed_with`.
+pub(super) struct CheckedSignature {
+    pub(super) key: PublicKey,
+    pub(super) is_valid: bool,
 }
 
 #[derive(Deserialize)]
@@ -89,7 +97,7 @@ impl<'a> Jwt<'a> {
         let claims: RegisteredClaims = serde_json::from_slice(&payload)
             .map_err(|_| "its claims lack `sub` or `exp`, or one of them has the wrong type")?;
         claims.check(now)?;
-        Ok(Self { header, claims, payload, message, signature })
+        Ok(Self { header, claims, payload, message, signature, checked: &[] })
     }
 
     /// Returns whether the header names the algorithm of this key.
@@ -104,12 +112,32 @@ impl<'a> Jwt<'a> {
 
     /// Verifies the signature, and returns the claims as `T`.
     pub(super) fn verify<T: DeserializeOwned>(&self, key: &PublicKey) -> Result<T, String> {
-        let signature =
-            URL_SAFE_NO_PAD.decode(self.signature).map_err(|_| "its signature is not base64url")?;
+        if URL_SAFE_NO_PAD.decode(self.signature).is_err() {
+            return Err("its signature is not base64url".into());
+        }
+        if let PublicKey::Unusable { reason } = key {
+            return Err(format!("its key {reason}"));
+        }
+        if !self.fits(key) {
+            return Err("its `alg` is not that of its key".into());
+        }
+        let is_valid = match self.checked.iter().find(|checked| checked.key == *key) {
+            Some(checked) => checked.is_valid,
+            None => self.is_signed_with(key),
+        };
+        if !is_valid {
+            return Err("its signature is wrong".into());
+        }
+        serde_json::from_slice(&self.payload).map_err(|error| format!("its claims: {error}"))
+    }
+
+    /// Returns whether the signature is that of this key. This is the costly part of `verify`.
+    pub(super) fn is_signed_with(&self, key: &PublicKey) -> bool {
+        let Ok(signature) = URL_SAFE_NO_PAD.decode(self.signature) else { return false };
         let message = self.message.as_bytes();
         let verified =
             match key {
-                PublicKey::Unusable { reason } => return Err(format!("its key {reason}")),
+                PublicKey::Unusable { .. } => return false,
                 PublicKey::Rsa { modulus: n, exponent: e } => RsaPublicKeyComponents { n, e }
                     .verify(&RSA_PKCS1_2048_8192_SHA256, message, &signature),
                 PublicKey::P256(key) => UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key)
@@ -118,11 +146,7 @@ impl<'a> Jwt<'a> {
                     UnparsedPublicKey::new(&ED25519, key).verify(message, &signature)
                 }
             };
-        if !self.fits(key) {
-            return Err("its `alg` is not that of its key".into());
-        }
-        verified.map_err(|_| "its signature is wrong")?;
-        serde_json::from_slice(&self.payload).map_err(|error| format!("its claims: {error}"))
+        verified.is_ok()
     }
 }
 

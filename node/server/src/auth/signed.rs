@@ -21,6 +21,12 @@ struct GrantsClaim {
     grants: Vec<Grant>,
 }
 
+/// Returns the id of the signing key that a token names.
+pub(super) fn key_id(token: &Jwt<'_>) -> Option<CredentialId> {
+    let kid = token.header.kid.as_ref()?;
+    u64::from_str_radix(kid, 16).ok().map(CredentialId)
+}
+
 /// Verifies a token and returns its user, or the reason for refusing it. `audience`: a name that
 /// `aud` must contain.
 pub(super) fn recognize<'a>(
@@ -29,12 +35,7 @@ pub(super) fn recognize<'a>(
     audience: Option<&str>,
     now: WallTime,
 ) -> Result<Principal, String> {
-    let id = token
-        .header
-        .kid
-        .as_ref()
-        .and_then(|kid| u64::from_str_radix(kid, 16).ok())
-        .map(CredentialId);
+    let id = key_id(token);
     let unknown = || match (&token.claims.iss, id) {
         (Some(_), _) => {
             "its `iss` is not exactly the `url` of an issuer, and its signing key is unknown here"

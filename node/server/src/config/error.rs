@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use super::{ADDRESSES_COUNT_MAX, CELLS_COUNT_MAX, NAME_BYTES_MAX, WORKERS_COUNT_MAX};
+use super::{ADDRESSES_COUNT_MAX, IO_THREADS_MAX, NAME_BYTES_MAX};
 use crate::auth::secret::SecretError;
 
 /// A setting is missing or wrong. Nothing was started.
@@ -64,12 +64,9 @@ pub enum ConfigError {
     /// A number that must be at least 1 is 0.
     #[error("setting `{setting}` must not be 0")]
     Zero { setting: &'static str },
-    /// The number of stores is 0 or too large.
-    #[error("setting `stores` must be from 1 to {CELLS_COUNT_MAX}")]
-    BadStores,
-    /// The number of processors is 0 or too large.
-    #[error("setting `processors` must be from 1 to {WORKERS_COUNT_MAX}")]
-    BadProcessors,
+    /// The number of I/O threads is too large.
+    #[error("setting `io_threads` must be from 0 to {IO_THREADS_MAX}")]
+    TooManyIoThreads,
     /// A limit is 0, or larger than frames and codec can carry.
     #[error("setting `limits.{setting}` must be from 1 to {max}")]
     BadLimit {

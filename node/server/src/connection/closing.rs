@@ -10,9 +10,9 @@ use super::outbox::LinkEnd;
 use crate::tls::PeerIdentity;
 
 /// Closes a connection after its conversation has ended. After a goodbye, the other end gets some
-/// time to read it and close first. The same holds if this end is about to give up its port.
+/// time to read it and close first.
 pub(crate) async fn close(connection: &Connection, end: &LinkEnd) {
-    if matches!(end, LinkEnd::GoodbyeSaid | LinkEnd::OtherLoop) {
+    if matches!(end, LinkEnd::GoodbyeSaid) {
         let _ = timeout(GOODBYE_WITHIN, connection.closed()).await;
     }
     match end {
@@ -29,7 +29,6 @@ pub(crate) async fn close(connection: &Connection, end: &LinkEnd) {
         | LinkEnd::Dismissed(_)
         | LinkEnd::GoodbyeSaid
         | LinkEnd::Dropped
-        | LinkEnd::OtherLoop
         | LinkEnd::Untrusted(_)
         | LinkEnd::Stopping => connection.close(CLOSED, b""),
     }

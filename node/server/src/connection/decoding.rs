@@ -1,7 +1,7 @@
 //! Decodes the requests of native clients and browsers, and checks their size.
 //!
-//! Invariant: the node's thread decodes only simple requests. The others are decoded on another
-//! thread, where clients are served round robin.
+//! Invariant: the thread of a connection decodes only simple requests. The others are decoded on
+//! another thread, where clients are served round robin.
 
 use bytes::Bytes;
 use shoal_protocol::causality::EncodedContext;

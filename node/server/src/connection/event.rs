@@ -1,16 +1,20 @@
 //! The messages from connection tasks to the event loop.
 //!
-//! Shape: all tasks share one bounded channel, which keeps the order of each sender's messages.
-//! While it is full, the tasks stop reading, and flow control then slows the other ends down. A
-//! hello carries a one-shot channel for the response, because the task must wait for it.
+//! Shape: the tasks of one thread share a bounded channel, which keeps the order of each sender's
+//! messages. While it is full, the tasks stop reading, and flow control then slows the other ends
+//! down. A hello carries a one-shot channel for the response, because the task must wait for it.
+//! Gossip has a second channel, which the event loop reads first.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
+use std::ops::Deref;
+use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use shoal_core::admission::{Account, Reservation};
-use shoal_core::node::{ConnectionId, Input, LinkId, NodeMetrics, Principal, WorkerId};
+use shoal_core::node::{ConnectionId, Input, LinkId, NodeMetrics, Principal};
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{
     ClientCall, ClientHello, ClientResponse, SessionGrant, Status, Welcome,
@@ -23,10 +27,13 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 
-use super::gossip::{GossipLink, IncomingGossip};
+use super::command::{Command, OutboxId};
+use super::datagrams::GossipSender;
 use super::load::{Load, RemoteKind};
 use super::outbox::{LinkEnd, Outbox};
+use super::outboxes::Outboxes;
 use crate::auth::PresentedCredentials;
+use crate::auth::signatures::SignatureChecker;
 use crate::config::limits::{LinkLimits, ServerLimits};
 use crate::limits::slots::FairSlots;
 use crate::limits::time_shares::TimeShares;
@@ -36,6 +43,14 @@ use crate::telemetry::tracer::RequestName;
 /// The response to an HTTP request. The `Reservation` counts the response in the client's share of
 /// the memory until the client has read it.
 pub(crate) type HttpResult = (Result<ClientResponse, RequestError>, Option<Reservation>);
+
+/// A client whose hello is accepted.
+pub(crate) struct AdmittedClient {
+    pub(crate) welcome: Welcome,
+    pub(crate) principal: Arc<Principal>,
+    /// Its connection's memory counts here.
+    pub(crate) account: Account,
+}
 
 /// A message to the event loop.
 pub(crate) enum Event {
@@ -51,13 +66,15 @@ pub(crate) enum Event {
         connection: ConnectionId,
         hello: ClientHello,
         credentials: PresentedCredentials,
-        outbox: Rc<Outbox>,
-        verdict: oneshot::Sender<Result<(Welcome, Arc<Principal>), RequestError>>,
+        verdict: oneshot::Sender<Result<AdmittedClient, RequestError>>,
     },
-    /// A client has disconnected.
-    ClientGone { connection: ConnectionId },
+    /// A client has disconnected. Its open requests count in its share, by `held`, until the node
+    /// has ended them.
+    ClientGone { connection: ConnectionId, held: Option<Reservation> },
     /// A request over HTTP. `name` is its name in the log.
     Request {
+        /// Each request has an id of its own.
+        connection: ConnectionId,
         credentials: PresentedCredentials,
         call: ClientCall,
         name: RequestName,
@@ -89,21 +106,20 @@ pub(crate) enum Event {
         link: LinkId,
         source: IpAddr,
         hello: PeerHello,
-        outbox: Rc<Outbox>,
         verdict: oneshot::Sender<Result<PeerHello, RequestError>>,
     },
     /// A node that had dialed this one has disconnected.
     LinkGone { link: LinkId },
-    /// A node has opened a gossip connection at another loop than the first one.
-    GossipOpened(Box<IncomingGossip>),
     /// The hellos on a gossip connection are exchanged. If the response is `Ok`, gossip follows.
     GossipUp {
+        id: OutboxId,
         hello: PeerHello,
-        link: Rc<GossipLink>,
+        /// Whether the other end has opened the connection, and so waits for this node's hello.
+        is_incoming: bool,
         verdict: oneshot::Sender<Result<(), RequestError>>,
     },
     /// The connection of a `GossipUp` has ended.
-    GossipGone { node: NodeId, id: u64 },
+    GossipGone { node: NodeId, id: OutboxId },
     /// The node cannot be reached for gossip at present.
     GossipUnreachable { node: NodeId },
     /// A task needs this node's hello for a connection that it opens.
@@ -112,13 +128,14 @@ pub(crate) enum Event {
     Found { hello: PeerHello, seed: String, verdict: oneshot::Sender<Result<(), RequestError>> },
     /// A dialed peer has responded and is the expected node. If the response is `Ok`, requests can
     /// be sent to it.
-    PeerUp {
-        hello: PeerHello,
-        outbox: Rc<Outbox>,
-        verdict: oneshot::Sender<Result<(), RequestError>>,
-    },
+    PeerUp { link: OutboxId, hello: PeerHello, verdict: oneshot::Sender<Result<(), RequestError>> },
     /// The connection of a `PeerUp` has ended.
     PeerDown { node: NodeId },
+    /// The link was too full for a `Command::Call`. If that asked for changes,
+    /// `Command::ForgetUnsent` must follow.
+    NotSent { link: OutboxId, to: NodeId, request: RequestId, watch_number: Option<u64> },
+    /// An I/O thread has panicked, or a task without which the node would be deaf.
+    Panicked,
 }
 
 /// The sending end of the event loop's channel, with what connection tasks share. Clones use the
@@ -126,48 +143,97 @@ pub(crate) enum Event {
 #[derive(Clone)]
 pub(crate) struct EventSender {
     events: mpsc::Sender<Event>,
+    /// The channel for gossip. All threads share it.
+    priority: mpsc::Sender<Event>,
     limits: LinkLimits,
     load: Arc<Load>,
     request_times: RequestTimes,
-    /// The worker of the loop.
-    pub(crate) worker: WorkerId,
-    ids: Rc<Cell<u64>>,
+    /// The index of the I/O thread; 0 also on the main thread.
+    thread: u8,
+    ids_count: Rc<Cell<u64>>,
+    outboxes: Rc<RefCell<Outboxes>>,
     /// The threads that decode large requests.
     pub(crate) decoder: FairSlots,
-    /// The time of connections on the node's thread.
+    pub(crate) signatures: SignatureChecker,
+    /// The time of connections on this thread.
     pub(crate) shares: Rc<TimeShares>,
 }
 
-/// What the connections of all loops share. Clones share it, too.
+/// What the connections of all threads share. Clones share it, too.
 #[derive(Clone)]
 pub(crate) struct LinkResources {
+    priority: mpsc::Sender<Event>,
     limits: LinkLimits,
     load: Arc<Load>,
     pub(crate) request_times: RequestTimes,
     decoder: FairSlots,
+    signatures: SignatureChecker,
 }
 
 impl LinkResources {
-    pub(crate) fn new(limits: &ServerLimits) -> Self {
+    /// Creates the resources, and the priority channel. Returns its receiving end, too.
+    pub(crate) fn new(
+        limits: &ServerLimits,
+        signatures: SignatureChecker,
+    ) -> (Self, mpsc::Receiver<Event>) {
+        let (priority, receiver) = mpsc::channel(EVENTS_COUNT_MAX);
         let load = Arc::new(Load::new(limits.load));
         let decoder = FairSlots::with_spare(1);
-        Self { limits: limits.link, load, request_times: RequestTimes::new(), decoder }
+        let request_times = RequestTimes::new();
+        (Self { priority, limits: limits.link, load, request_times, decoder, signatures }, receiver)
+    }
+
+    /// Returns the sending end of the priority channel.
+    pub(crate) fn priority(&self) -> mpsc::Sender<Event> {
+        self.priority.clone()
     }
 }
 
 impl EventSender {
-    /// Creates the channel. Returns both of its ends.
-    pub(crate) fn new(worker: WorkerId, shared: LinkResources) -> (Self, mpsc::Receiver<Event>) {
+    /// Creates the channel of the current thread. Returns both of its ends.
+    pub(crate) fn new(thread: u8, shared: LinkResources) -> (Self, mpsc::Receiver<Event>) {
         let (events, receiver) = mpsc::channel(EVENTS_COUNT_MAX);
-        let LinkResources { limits, load, request_times, decoder } = shared;
-        let ids = Rc::default();
-        let shares = TimeShares::start();
-        (Self { events, limits, load, request_times, worker, ids, decoder, shares }, receiver)
+        let LinkResources { priority, limits, load, request_times, decoder, signatures } = shared;
+        let sender = Self {
+            events,
+            priority,
+            limits,
+            load,
+            request_times,
+            thread,
+            ids_count: Rc::default(),
+            outboxes: Rc::default(),
+            decoder,
+            signatures,
+            shares: TimeShares::start(),
+        };
+        (sender, receiver)
     }
 
-    /// Creates the outbox of a new connection.
-    pub(crate) fn outbox(&self, side: RemoteKind) -> Rc<Outbox> {
-        Rc::new(Outbox::new(self.limits, Arc::clone(&self.load), side))
+    /// Returns a sender that uses the priority channel.
+    pub(crate) fn with_priority(&self) -> Self {
+        Self { events: self.priority.clone(), ..self.clone() }
+    }
+
+    /// Creates the outbox of a new connection. Commands reach it until it is dropped.
+    pub(super) fn open_outbox(&self, side: RemoteKind) -> OpenOutbox {
+        let id = self.next_id();
+        let outbox = Rc::new(Outbox::new(self.limits, Arc::clone(&self.load), side));
+        self.outboxes.borrow_mut().add(id, Rc::clone(&outbox));
+        OpenOutbox { id, outbox, outboxes: Rc::clone(&self.outboxes) }
+    }
+
+    /// Performs a command of the event loop for a connection of this thread.
+    pub(crate) fn perform(&self, id: OutboxId, command: Command) {
+        let outcome = self.outboxes.borrow_mut().perform(id, command);
+        if let Some(event) = outcome {
+            // Gossip waits for its input. Refusals take the way of responses.
+            if matches!(event, Event::Input(_)) {
+                self.with_priority().send_soon(event);
+            } else {
+                self.send_soon(event);
+            }
+        }
     }
 
     /// Returns the times and outcomes of client requests.
@@ -175,10 +241,10 @@ impl EventSender {
         &self.request_times
     }
 
-    /// Returns a number that no other connection of this process has.
-    pub(crate) fn next_id(&self) -> u64 {
-        self.ids.set(self.ids.get() + 1);
-        self.worker.connection_id(self.ids.get())
+    /// Returns an id that no other connection of this process has.
+    pub(crate) fn next_id(&self) -> OutboxId {
+        self.ids_count.set(self.ids_count.get() + 1);
+        OutboxId::new(self.thread, self.ids_count.get())
     }
 
     /// Sends a message to the event loop, and waits while the channel is full.
@@ -189,9 +255,28 @@ impl EventSender {
         self.events.send(event).await.map_err(|_| LinkEnd::Stopping)
     }
 
-    /// Returns a value that sends `event` when it is dropped.
-    pub(crate) fn send_at_end(&self, event: Event) -> LastEvent {
-        LastEvent { events: self.events.clone(), event: Some(event) }
+    /// Wraps a task that must run as long as the node does. If it panics, the node ends. The
+    /// runtime
+    /// would only drop the task, which is right for that of a single incoming connection.
+    pub(crate) fn essential<F: Future<Output = ()>>(
+        &self,
+        task: F,
+    ) -> impl Future<Output = ()> + use<F> {
+        let priority = self.priority.clone();
+        async move {
+            if AssertUnwindSafe(task).catch_unwind().await.is_err() {
+                // The send fails only if the node has ended already.
+                let _ = priority.send(Event::Panicked).await;
+            }
+        }
+    }
+
+    /// Sends a message for a caller that cannot wait. If the channel is full, a task waits instead.
+    pub(crate) fn send_soon(&self, event: Event) {
+        if let Err(TrySendError::Full(event)) = self.events.try_send(event) {
+            let events = self.events.clone();
+            spawn_local(async move { events.send(event).await.is_ok() });
+        }
     }
 
     /// Waits for a place in the channel. Requests use this, because `send` would copy each of them
@@ -217,24 +302,56 @@ impl EventSender {
     }
 }
 
-/// Sends an event when it is dropped. So the event loop also hears of a task that was ended from
-/// outside.
-pub(crate) struct LastEvent {
-    events: mpsc::Sender<Event>,
-    event: Option<Event>,
+/// The outbox of a connection, while commands can reach it.
+pub(super) struct OpenOutbox {
+    pub(super) id: OutboxId,
+    outbox: Rc<Outbox>,
+    outboxes: Rc<RefCell<Outboxes>>,
 }
 
-impl Drop for LastEvent {
+impl OpenOutbox {
+    /// Makes this a connection for gossip.
+    pub(super) fn send_gossip_with(&self, sender: GossipSender) {
+        self.outboxes.borrow_mut().add_gossip(self.id, sender);
+    }
+}
+
+impl Deref for OpenOutbox {
+    type Target = Outbox;
+
+    fn deref(&self) -> &Outbox {
+        &self.outbox
+    }
+}
+
+impl Drop for OpenOutbox {
     fn drop(&mut self) {
-        if let Some(event) = self.event.take()
-            && let Err(TrySendError::Full(event)) = self.events.try_send(event)
-        {
-            let events = self.events.clone();
-            spawn_local(async move { events.send(event).await.is_ok() });
-        }
+        self.outboxes.borrow_mut().remove(self.id);
     }
 }
 
 /// Most messages that wait for the event loop. Guess: several batches, so that the loop need not
 /// wait until a sender wakes up.
 const EVENTS_COUNT_MAX: usize = 4_096;
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::LocalSet;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_event_loop_hears_of_a_panic_in_an_essential_task_while_its_requests_wait() {
+        let (resources, mut priority) =
+            LinkResources::new(&ServerLimits::default(), SignatureChecker::default());
+        let connections = async {
+            let (sender, _events) = EventSender::new(0, resources);
+            for _ in 0..EVENTS_COUNT_MAX {
+                sender.send(Event::Drain).await.unwrap();
+            }
+            sender.essential(async { std::panic::resume_unwind(Box::new(())) }).await;
+        };
+        LocalSet::new().run_until(connections).await;
+        assert!(matches!(priority.try_recv(), Ok(Event::Panicked)));
+    }
+}

@@ -6,149 +6,26 @@
 //! other one, so that no node waits for packets lost on a broken path. Requests use other
 //! connections and cannot delay the response to a probe.
 //! Source: docs/design/membership.md#gossip.
-//! Invariants: the other end has shown the certificate of the node that it claims to be. Sending
-//! never waits: while a connection is being opened, up to `WAITING_COUNT_MAX` messages for it are
-//! kept, and others are dropped.
+//! Invariants: the other end has shown the certificate of the node that it claims to be. Its events
+//! take the priority channel, so the backpressure of requests does not delay them.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
-use std::rc::Rc;
 
 use bytes::Bytes;
-use quinn::{Connection, RecvStream, SendStream};
+use quinn::Connection;
 use shoal_core::node::{Input, Parcel};
 use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX};
-use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::id::NodeId;
 use shoal_protocol::peer::PeerHello;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::closing::close;
+use super::datagrams::GossipSender;
 use super::event::{Event, EventSender};
 use super::links::{Frames, PEER_HELLO_BYTES_MAX, decode, expect, run, send_frame};
 use super::load::RemoteKind;
 use super::outbox::{LinkEnd, Outbox};
 use crate::tls::PeerIdentity;
-
-/// A gossip connection that another node has opened, with its stream.
-pub(crate) struct IncomingGossip {
-    pub(crate) connection: Connection,
-    pub(crate) send: SendStream,
-    pub(crate) receive: RecvStream,
-}
-
-/// A gossip connection on which both ends have sent their hello.
-pub(crate) struct GossipLink {
-    id: u64,
-    /// Whether the other end has opened the connection, and therefore waits for this node's hello.
-    is_incoming: bool,
-    connection: Connection,
-    outbox: Rc<Outbox>,
-    /// The largest datagram size that the node was told.
-    told_bytes: Cell<usize>,
-}
-
-#[derive(Default)]
-pub(crate) struct GossipLinks {
-    links: BTreeMap<NodeId, Vec<Rc<GossipLink>>>,
-    /// Messages for connections that are being opened.
-    waiting: BTreeMap<NodeId, VecDeque<Parcel>>,
-}
-
-/// The result of sending a message.
-pub(crate) enum Sent {
-    /// The message was sent, or dropped, which gossip tolerates.
-    Gone,
-    /// The same, and the largest size of datagrams to this node has changed to this value.
-    Sized(usize),
-    /// The message waits for a connection, which the caller must open.
-    Unconnected,
-}
-
-impl GossipLinks {
-    /// Sends a message to a node.
-    pub(crate) fn send(&mut self, to: NodeId, parcel: Parcel) -> Sent {
-        if let Some(link) = self.links.get(&to).and_then(|links| links.last()) {
-            return link.send(parcel);
-        }
-        let is_opening = self.waiting.contains_key(&to);
-        let waiting = self.waiting.entry(to).or_default();
-        if waiting.len() == WAITING_COUNT_MAX {
-            waiting.pop_front();
-        }
-        waiting.push_back(parcel);
-        if is_opening { Sent::Gone } else { Sent::Unconnected }
-    }
-
-    /// Adds a connection: responds to the hello if the other end has opened it, and sends the
-    /// messages that waited. Returns the largest datagram size.
-    pub(crate) fn add(&mut self, node: NodeId, own: &PeerHello, link: Rc<GossipLink>) -> usize {
-        if link.is_incoming {
-            // A hello is far smaller than the limit of a frame.
-            let _ = link.outbox.queue(FrameKind::Welcome, RequestId(0), own);
-        }
-        for parcel in self.waiting.remove(&node).into_iter().flatten() {
-            link.send(parcel);
-        }
-        let bytes = link.datagram_bytes_max();
-        link.told_bytes.set(bytes);
-        self.links.entry(node).or_default().push(link);
-        bytes
-    }
-
-    /// Removes a connection that has ended.
-    pub(crate) fn remove(&mut self, node: NodeId, id: u64) {
-        if let Some(links) = self.links.get_mut(&node) {
-            links.retain(|link| link.id != id);
-            if links.is_empty() {
-                self.links.remove(&node);
-            }
-        }
-    }
-
-    /// Drops the messages for a node to which no connection could be opened. The next message tries
-    /// again.
-    pub(crate) fn give_up(&mut self, node: NodeId) {
-        self.waiting.remove(&node);
-    }
-
-    /// Closes all connections to these nodes at once.
-    pub(crate) fn cut(&mut self, nodes: &BTreeSet<NodeId>) {
-        for link in nodes.iter().filter_map(|node| self.links.remove(node)).flatten() {
-            link.outbox.kill();
-        }
-    }
-
-    pub(crate) fn end_all(&mut self) {
-        let nodes = self.links.keys().copied().collect();
-        self.cut(&nodes);
-    }
-}
-
-impl GossipLink {
-    fn send(&self, parcel: Parcel) -> Sent {
-        match parcel {
-            // A lost datagram needs no handling, but the node is told below how long datagrams can
-            // be.
-            Parcel::Packet(bytes) => drop(self.connection.send_datagram(bytes)),
-            Parcel::Message(bytes) => {
-                _ = self.outbox.queue(FrameKind::Gossip, RequestId(0), &bytes);
-            }
-        }
-        let bytes_max = self.datagram_bytes_max();
-        if self.told_bytes.replace(bytes_max) == bytes_max {
-            Sent::Gone
-        } else {
-            Sent::Sized(bytes_max)
-        }
-    }
-
-    /// Returns the largest datagram size. It grows and shrinks with the largest packet that the
-    /// path allows.
-    fn datagram_bytes_max(&self) -> usize {
-        self.connection.max_datagram_size().unwrap_or(0)
-    }
-}
 
 /// The end that has opened a connection.
 pub(crate) enum Opened {
@@ -166,8 +43,9 @@ pub(crate) async fn gossip(
     opened: Opened,
     sender: &EventSender,
 ) -> (bool, LinkEnd) {
-    let outbox = sender.outbox(RemoteKind::Peer);
-    let id = sender.next_id();
+    let sender = &sender.with_priority();
+    let outbox = sender.open_outbox(RemoteKind::Peer);
+    let id = outbox.id;
     let met = Cell::new(None);
 
     let conversation = async {
@@ -176,16 +54,10 @@ pub(crate) async fn gossip(
         let node = hello.member.node;
         PeerIdentity::of(connection).check_node(node).map_err(LinkEnd::Refused)?;
 
-        let link = GossipLink {
-            id,
-            is_incoming: matches!(opened, Opened::There),
-            connection: connection.clone(),
-            outbox: Rc::clone(&outbox),
-            told_bytes: Cell::default(),
-        };
-        let verdict = sender
-            .request(|verdict| Event::GossipUp { hello, link: Rc::new(link), verdict })
-            .await?;
+        outbox.send_gossip_with(GossipSender::new(node, connection.clone()));
+        let is_incoming = matches!(opened, Opened::There);
+        let verdict =
+            sender.request(|verdict| Event::GossipUp { id, hello, is_incoming, verdict }).await?;
         verdict.map_err(LinkEnd::Refused)?;
         met.set(Some(node));
         let (never, _) = tokio::try_join!(
@@ -203,15 +75,8 @@ pub(crate) async fn gossip(
     (met.get().is_some(), end)
 }
 
-/// Exchanges gossip on a connection that another event loop has accepted, until it ends.
-pub(crate) async fn take_over(incoming: Box<IncomingGossip>, sender: EventSender) {
-    let IncomingGossip { connection, send, receive } = *incoming;
-    let (_, end) = gossip(&connection, send, receive, Opened::There, &sender).await;
-    close(&connection, &end).await;
-}
-
 /// Exchanges the hellos and returns that of the other end. If the other end has opened the
-/// connection, the event loop sends this node's hello (`GossipLinks::add`).
+/// connection, the event loop sends this node's hello (`Command::AcceptGossip`).
 async fn exchange_hellos(
     frames: &mut Frames<impl AsyncRead + Unpin>,
     outbox: &Outbox,
@@ -261,7 +126,3 @@ async fn receive_messages(
         sender.send(Event::Input(Input::Gossip { from, parcel: Parcel::Message(bytes) })).await?;
     }
 }
-
-/// Most messages that wait for one connection. Guess: some probes and acks. New ones replace the
-/// oldest.
-const WAITING_COUNT_MAX: usize = 16;

@@ -11,7 +11,6 @@
 
 use std::cell::Cell;
 use std::convert::Infallible;
-use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -37,7 +36,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
 
 use super::decoding::{decode_call, list_bytes};
-use super::event::{Event, EventSender};
+use super::event::{AdmittedClient, Event, EventSender};
 use super::load::{RemoteKind, is_large, take_large};
 use super::outbox::{Admission, FrameTooLarge, LinkEnd, Outbox};
 use super::streams::run_streams;
@@ -60,10 +59,10 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let outbox = sender.outbox(RemoteKind::Client);
-    let connection = ConnectionId(sender.next_id());
+    let outbox = sender.open_outbox(RemoteKind::Client);
+    let connection = ConnectionId(outbox.id.0);
     // This future is dropped when the connection loses its permit.
-    let _gone = sender.send_at_end(Event::ClientGone { connection });
+    let _end = ClientEnd { connection, outbox: &outbox, sender };
 
     let conversation = async {
         let mut frames = Frames::new(Stepped(reader), CLIENT_HELLO_BYTES_MAX);
@@ -73,21 +72,13 @@ where
         let features = hello.features;
         let credentials =
             PresentedCredentials::new(hello.access_token.clone(), is_private, permit.address());
-        credentials.charge_verification();
-        let arrival = Rc::clone(&outbox);
+        sender.signatures.check(&credentials);
         let verdict = sender
-            .request(|verdict| Event::ClientHello {
-                connection,
-                hello,
-                credentials,
-                outbox: arrival,
-                verdict,
-            })
+            .request(|verdict| Event::ClientHello { connection, hello, credentials, verdict })
             .await?;
-        let (welcome, principal) = verdict.map_err(LinkEnd::Refused)?;
-        if let Some(account) = outbox.account()
-            && let Err(error) = permit.belongs_to(&account)
-        {
+        let AdmittedClient { welcome, principal, account } = verdict.map_err(LinkEnd::Refused)?;
+        outbox.bill(&account);
+        if let Err(error) = permit.belongs_to(&account) {
             sender.send(Event::ClientThrottled(principal, error.clone())).await?;
             return Err(LinkEnd::Refused(error));
         }
@@ -121,8 +112,8 @@ pub(crate) async fn serve_peer(
     writer: Contained<SendStream>,
     sender: &EventSender,
 ) -> LinkEnd {
-    let outbox = sender.outbox(RemoteKind::Peer);
-    let link = LinkId(sender.next_id());
+    let outbox = sender.open_outbox(RemoteKind::Peer);
+    let link = LinkId(outbox.id.0);
 
     let conversation = async {
         let mut frames = Frames::new(reader, PEER_HELLO_BYTES_MAX);
@@ -131,11 +122,9 @@ pub(crate) async fn serve_peer(
         let from = hello.member.node;
         PeerIdentity::of(connection).check_node(from).map_err(LinkEnd::Refused)?;
 
-        let arrival = Rc::clone(&outbox);
         let source = connection.remote_address().ip();
-        let verdict = sender
-            .request(|verdict| Event::PeerHello { link, source, hello, outbox: arrival, verdict })
-            .await?;
+        let verdict =
+            sender.request(|verdict| Event::PeerHello { link, source, hello, verdict }).await?;
         send_frame(&outbox, FrameKind::Welcome, &verdict.map_err(LinkEnd::Refused)?)?;
 
         let take = async |frame: Frame| {
@@ -159,8 +148,8 @@ pub(crate) async fn serve_peer(
 pub(crate) enum DialPurpose {
     /// To learn which node responds at a seed's address.
     Find { seed: String },
-    /// To send requests to this node. So many attempts before this one have ended with `OtherLoop`.
-    Link { node: NodeId, misses_count: u32 },
+    /// To send requests to this node.
+    Link { node: NodeId },
 }
 
 /// Talks to a dialed node until its stream ends. To find a node, the hellos are enough.
@@ -171,7 +160,7 @@ pub(crate) async fn call_peer(
     purpose: DialPurpose,
     sender: &EventSender,
 ) -> LinkEnd {
-    let outbox = sender.outbox(RemoteKind::Peer);
+    let outbox = sender.open_outbox(RemoteKind::Peer);
     let announced = Cell::new(None);
 
     let conversation = async {
@@ -190,19 +179,10 @@ pub(crate) async fn call_peer(
                     .map_err(LinkEnd::Refused)?;
                 Err(LinkEnd::Closed)
             }
-            DialPurpose::Link { node, misses_count } if hello.member.node == node => {
-                let (own_index, count) = own.event_loop;
-                let (index, other_count) = hello.event_loop;
-                if count == other_count
-                    && index != own_index
-                    && misses_count < MISSES_PER_LOOP_MAX * u32::from(count)
-                {
-                    return Err(LinkEnd::OtherLoop);
-                }
+            DialPurpose::Link { node } if hello.member.node == node => {
                 announced.set(Some(node));
-                let arrival = Rc::clone(&outbox);
                 let verdict = sender
-                    .request(|verdict| Event::PeerUp { hello, outbox: arrival, verdict })
+                    .request(|verdict| Event::PeerUp { link: outbox.id, hello, verdict })
                     .await?;
                 verdict.map_err(LinkEnd::Refused)?;
                 run_streams(connection, frames, &outbox, async |frame| {
@@ -245,6 +225,21 @@ where
     let dead = async { Err::<Infallible, _>(outbox.until_dead().await) };
     let Err(end) = tokio::try_join!(talk, write, dead);
     end
+}
+
+/// Tells the event loop of the end of a client when it is dropped, also if the task was ended from
+/// outside.
+struct ClientEnd<'a> {
+    connection: ConnectionId,
+    outbox: &'a Outbox,
+    sender: &'a EventSender,
+}
+
+impl Drop for ClientEnd<'_> {
+    fn drop(&mut self) {
+        let held = self.outbox.take_requests_share();
+        self.sender.send_soon(Event::ClientGone { connection: self.connection, held });
+    }
 }
 
 /// A client whose hello was accepted.
@@ -521,9 +516,6 @@ fn bad(reason: impl ToString) -> LinkEnd {
 pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
 /// How long a goodbye can take to reach the other end.
 pub(crate) const GOODBYE_WITHIN: Duration = Duration::from_secs(1);
-/// After this many misses for each loop, a link stays where it is. Chance alone gets there for one
-/// link in 10 million.
-const MISSES_PER_LOOP_MAX: u32 = 16;
 /// Largest hello of a client, in bytes. It contains a name and one access token.
 const CLIENT_HELLO_BYTES_MAX: u32 = 64 << 10;
 /// Largest hello of a node, in bytes. With two lists of 16 addresses of up to 261 bytes it has

@@ -146,9 +146,6 @@ pub(crate) enum LinkEnd {
     /// One end does not accept the other's certificate.
     #[error("{0}")]
     Untrusted(&'static str),
-    /// The link has reached another event loop than the one with the same index.
-    #[error("reached another event loop")]
-    OtherLoop,
     #[error("the node is stopping")]
     Stopping,
 }
@@ -329,9 +326,13 @@ impl Outbox {
         tenant
     }
 
-    /// Returns the number of open requests.
-    pub(crate) fn in_flight_count(&self) -> usize {
-        self.inner.borrow().in_flight.len()
+    /// Returns the memory that the open requests of a client take of its share. They no longer
+    /// count here.
+    pub(crate) fn take_requests_share(&self) -> Option<Reservation> {
+        let mut inner = self.inner.borrow_mut();
+        let requests = &mut inner.share.as_mut()?.requests;
+        let nothing = requests.account().reservation();
+        Some(std::mem::replace(requests, nothing))
     }
 
     /// Reserves space for a frame of about this size. Without it, a large frame would be copied

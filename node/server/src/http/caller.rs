@@ -56,7 +56,7 @@ impl HttpCaller {
             link.is_private,
         );
         site.web.cache.recall(&credentials, site.web.time.now());
-        credentials.charge_verification();
+        site.web.signatures.check(&credentials);
         Self { site: Arc::clone(site), credentials, name, held: RequestMemory::default() }
     }
 

@@ -6,24 +6,44 @@
 
 use std::convert::Infallible;
 use std::error::Error;
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::http::header::CONNECTION;
 use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
 use futures_util::FutureExt as _;
+use futures_util::future::{Either, select};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::secure::HttpStream;
 
+/// The HTTP connections of one thread. Clones refer to the same ones.
+#[derive(Clone, Default)]
+pub(crate) struct OpenConnections {
+    /// Each connection has a receiver.
+    is_closing: watch::Sender<bool>,
+}
+
+impl OpenConnections {
+    /// Closes idle connections at once, and the others after their present responses. Returns when all
+    /// have ended.
+    pub(crate) async fn close(&self) {
+        self.is_closing.send_replace(true);
+        self.is_closing.closed().await;
+    }
+}
+
 /// Responds to requests until the connection ends or becomes a WebSocket.
 pub(super) async fn serve<F: Future<Output = Response>>(
     stream: Box<dyn HttpStream>,
+    open: &OpenConnections,
     respond: impl Fn(Request<Incoming>) -> F,
 ) -> Result<(), Box<dyn Error>> {
     let mut http = http1::Builder::new();
@@ -35,8 +55,18 @@ pub(super) async fn serve<F: Future<Output = Response>>(
         respond(request)
             .map(move |response| Ok::<_, Infallible>(announce(response, begun.elapsed())))
     });
-    let connection = http.serve_connection(TokioIo::new(stream), routes).with_upgrades();
-    Ok(timeout(OPEN_WITHIN + FINISH_WITHIN, connection).await.unwrap_or(Ok(()))?)
+    let mut is_closing = open.is_closing.subscribe();
+    let served = async {
+        let mut connection =
+            pin!(http.serve_connection(TokioIo::new(stream), routes).with_upgrades());
+        let closing = pin!(is_closing.wait_for(|is_closing| *is_closing).map(drop));
+        if let Either::Left((result, _)) = select(connection.as_mut(), closing).await {
+            return result;
+        }
+        connection.as_mut().graceful_shutdown();
+        connection.await
+    };
+    Ok(timeout(OPEN_WITHIN + FINISH_WITHIN, served).await.unwrap_or(Ok(()))?)
 }
 
 /// Adds the header that says how long the connection stays open after this response.
@@ -74,7 +104,8 @@ mod tests {
     /// Returns a client, and the task that serves its connection. Time passes only while both wait.
     fn connected() -> (DuplexStream, impl Future<Output = Result<(), Box<dyn Error>>>) {
         let (client, server) = duplex(HEADERS_BYTES_MAX);
-        (client, serve(Box::new(server), |_| async { Response::new("responded".into()) }))
+        let respond = |_| async { Response::new("responded".into()) };
+        (client, async move { serve(Box::new(server), &OpenConnections::default(), respond).await })
     }
 
     async fn send_request(client: &mut DuplexStream) -> String {
@@ -112,5 +143,24 @@ mod tests {
             assert!(told < begun.elapsed() && begun.elapsed() < OPEN_WITHIN);
         };
         let _ = tokio::join!(served, command);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stop_waits_until_a_slow_client_has_its_whole_response() {
+        let (mut client, server) = duplex(1_024);
+        let open = OpenConnections::default();
+        let body = "a".repeat(100_000);
+        let served =
+            serve(Box::new(server), &open, |_| async { Response::new(body.clone().into()) });
+        let stop = async {
+            client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+            client.read_exact(&mut [0]).await.unwrap();
+            assert!(timeout(Duration::from_secs(1), open.close()).await.is_err());
+            let mut rest = String::new();
+            client.read_to_string(&mut rest).await.unwrap();
+            assert!(rest.ends_with(&body));
+            open.close().await;
+        };
+        assert!(tokio::join!(served, stop).0.is_ok());
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::time::{sleep, timeout};
 
-/// The state of that phase, which all event loops share.
+/// The state of that phase, which all threads share.
 pub(crate) struct LameDuck {
     delay: Duration,
     has_begun: AtomicBool,

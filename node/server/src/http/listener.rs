@@ -1,7 +1,7 @@
 //! Accepts TCP connections while the process has files to spare for them.
 //!
 //! The limits of connections do not ensure that: a connection that has lost its permit stays open
-//! until its task runs, perhaps in another event loop.
+//! until its task runs, perhaps on another thread.
 //! Invariant: each accepted socket has a permit of `files` until it is closed, also after it has
 //! become a WebSocket.
 
@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(super) struct CountingListener {
     pub(super) listener: TcpListener,
-    /// The listeners of all event loops share these permits.
+    /// The listeners of all threads share these permits.
     pub(super) files: Arc<Semaphore>,
 }
 

@@ -30,7 +30,7 @@ use super::routes::{HEALTH_PATHS, HttpConnection, Site, authority, routes};
 use super::upload::{self, Upload};
 use super::{api, forwarded};
 
-/// The routes of one event loop, and the work around them.
+/// The routes of one thread, and the work around them.
 pub(super) struct Middleware {
     site: Arc<Site>,
     routes: TowerToHyperService<Router>,

@@ -52,7 +52,7 @@ pub(super) struct Site {
     /// Counts the streams that watch a whole keyspace: each holds a clone of the inner `Arc`.
     #[expect(
         clippy::redundant_allocation,
-        reason = "the sites of the loops share the count without adding to it"
+        reason = "the sites of the threads share the count without adding to it"
     )]
     pub(super) keyspace_streams: Arc<Arc<()>>,
     pub(super) event_texts: Arc<super::event_texts::EventTexts>,

@@ -36,8 +36,13 @@ fn start(access: AccessConfig, connections_max: usize) -> SocketAddr {
     };
     let web =
         Web::new(&config, Arc::new(WebCertificates::new(ClusterSecrets::public(), provider())));
-    let (sender, _) = EventSender::new(WorkerId::FIRST, LinkResources::new(&config.limits));
-    HttpServer::new(setup, web).serve(tokio::net::TcpListener::from_std(listener).unwrap(), sender);
+    let (resources, _) = LinkResources::new(&config.limits, web.signatures.clone());
+    let (sender, _) = EventSender::new(0, resources);
+    HttpServer::new(setup, web).serve(
+        tokio::net::TcpListener::from_std(listener).unwrap(),
+        sender,
+        true,
+    );
     address
 }
 

@@ -123,7 +123,6 @@ impl Session {
             | LinkEnd::Refused(_)
             | LinkEnd::Dismissed(_)
             | LinkEnd::Dropped
-            | LinkEnd::OtherLoop
             | LinkEnd::Untrusted(_)
             | LinkEnd::Stopping => {}
         }

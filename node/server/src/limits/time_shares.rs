@@ -250,7 +250,7 @@ pub(crate) fn spawn_for(client: ClientKey, task: impl Future<Output = ()> + 'sta
     shares.spawn(Payer::Client(client), task);
 }
 
-/// Charges the current task for work that it causes in the event loop.
+/// Charges the current task for work that takes longer than a step.
 pub(crate) fn spend(time: Duration) {
     let count = time.subsec_nanos() / STEP.subsec_nanos();
     CURRENT

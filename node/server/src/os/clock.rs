@@ -10,7 +10,6 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::{Registry, Unit};
 use rustix::time::{ClockId, clock_gettime};
-use shoal_core::node::WorkerId;
 use shoal_protocol::time::{Instant, Now, WallTime};
 
 /// The machine's monotonic clock and its wall clock.
@@ -60,24 +59,27 @@ pub(crate) struct CpuTime {
     seconds: Counter<f64>,
 }
 
-/// The processor time of each event loop, for `/metrics`. Clones share it.
+/// The processor time of the main thread and of each I/O thread, for `/metrics`. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LoopTimes(Family<[(&'static str, u8); 1], Counter<f64>>);
+pub(crate) struct ThreadTimes(Family<[(&'static str, String); 1], Counter<f64>>);
 
-impl LoopTimes {
-    /// Adds the metric `loop_cpu_seconds` to a registry.
+impl ThreadTimes {
+    /// Adds the metric `thread_cpu_seconds` to a registry.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register_with_unit(
-            "loop_cpu",
-            "Processor time of each event loop",
+            "thread_cpu",
+            "Processor time of the main thread and of each I/O thread",
             Unit::Seconds,
             self.0.clone(),
         );
     }
 
-    /// Returns the clock of one loop, which counts in the metric.
-    pub(crate) fn of(&self, id: WorkerId) -> CpuTime {
-        CpuTime { seconds: self.0.get_or_create_owned(&[("loop", id.0)]), ..CpuTime::default() }
+    /// Returns the clock of one thread, which counts in the metric.
+    pub(crate) fn of(&self, thread: &str) -> CpuTime {
+        CpuTime {
+            seconds: self.0.get_or_create_owned(&[("thread", thread.to_owned())]),
+            ..CpuTime::default()
+        }
     }
 }
 

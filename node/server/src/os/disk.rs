@@ -26,8 +26,8 @@ use tracing::info;
 pub use self::paged::PagedFile;
 use super::private_files;
 
-/// The locked data directory of a node, or the directory of one of its further stores (cells)
-/// inside it. Clones refer to the same directory. All of them share the lock.
+/// The locked data directory of a node, or a directory inside it.
+/// Clones refer to the same directory. All of them share the lock.
 #[derive(Clone, Debug)]
 pub struct DirectoryDisk {
     path: PathBuf,

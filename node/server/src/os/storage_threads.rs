@@ -21,19 +21,19 @@ use std::time::{Duration, Instant};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 use shoal_storage::engine::{
-    Disk, Doubt, Engine, IoThread, OpenError, OpenOptions, ReadThread, Rest, RowsThread, WalThread,
-    damage,
+    Disk, Doubt, Engine, OpenError, OpenOptions, ReadThread, Rest, RowsThread, StorageThread,
+    WalThread, damage,
 };
 use shoal_storage::{
-    CellId, ReadEffect, Recovered, RowsEffect, StoreDone, StoreEffect, StoreFailure, WalEffect,
+    ReadEffect, Recovered, RowsEffect, StoreDone, StoreEffect, StoreFailure, WalEffect,
 };
 use tokio::sync::mpsc::UnboundedSender;
 
 use self::inbox::{Inbox, Taken};
 use super::readers::{PoolSize, Reader, ReaderPool};
 
-/// Receives the results, in batches, each with the cell of its store.
-pub type Completions = UnboundedSender<(CellId, Vec<StoreDone>)>;
+/// Receives the results, in batches.
+pub type Completions = UnboundedSender<Vec<StoreDone>>;
 
 /// How long it took to write and sync each group of the WAL. Clones share the times.
 #[derive(Clone, Debug)]
@@ -118,13 +118,13 @@ impl<D: Disk> Reader for OpenReader<D> {
 }
 
 impl Inboxes {
-    fn new(cell: CellId, cache_bytes: usize) -> Self {
+    fn new(cache_bytes: usize) -> Self {
         let reading_max =
             (cache_bytes / CACHE_BYTES_PER_READ).clamp(READERS_MAX / 4, READERS_MAX / 4 * 3);
         let pool = |name: &str, part: usize| {
             let size =
                 PoolSize { threads_max: READERS_MAX / part, reading_max: reading_max / part };
-            ReaderPool::start(format!("shoal-{name}-{}", cell.0), size)
+            ReaderPool::start(format!("shoal-{name}"), size)
         };
         let (wal, rows, pressure, foreground_count) = Default::default();
         Self {
@@ -151,8 +151,8 @@ impl StorageThreads {
         commits: CommitTimes,
     ) -> Result<(Self, Recovered), OpenError> {
         let (engine, recovered) = Engine::open(&disk, &options)?;
-        let inboxes = Arc::new(Inboxes::new(options.place.cell, options.cache_bytes));
-        let (wal, rows, reads) = io_threads(engine, &inboxes);
+        let inboxes = Arc::new(Inboxes::new(options.cache_bytes));
+        let (wal, rows, reads) = threads_of(engine, &inboxes);
         let shared = Arc::new(ThreadState {
             disk,
             options,
@@ -167,24 +167,28 @@ impl StorageThreads {
         shared.open_pools(reads);
         let for_wal = Arc::clone(&shared);
         let for_rows = shared;
-        let name = |io_thread: &str| format!("shoal-{io_thread}-{}", options.place.cell.0);
         let threads = vec![
-            spawn(name("wal"), move || for_wal.run_wal()),
-            spawn(name("rows"), move || for_rows.run_rows()),
+            spawn("shoal-wal".into(), move || for_wal.run_wal()),
+            spawn("shoal-rows".into(), move || for_rows.run_rows()),
         ];
         Ok((Self { inboxes, threads, added: Added::default(), _done: None }, recovered))
     }
 
     /// Reports the failure of a store that stays closed. Its work is never performed.
-    pub(crate) fn closed(cell: CellId, failure: StoreFailure, done: Completions) -> Self {
+    pub(crate) fn closed(failure: StoreFailure, done: Completions) -> Self {
         // Without a receiver, the node has ended.
-        let _ = done.send((cell, vec![StoreDone::Failed(failure)]));
+        let _ = done.send(vec![StoreDone::Failed(failure)]);
         Self {
-            inboxes: Arc::new(Inboxes::new(cell, 0)),
+            inboxes: Arc::new(Inboxes::new(0)),
             threads: Vec::new(),
             added: Added::default(),
             _done: Some(done),
         }
+    }
+
+    /// Returns whether a thread has ended by itself, which only a panic causes.
+    pub(crate) fn has_lost_thread(&self) -> bool {
+        self.threads.iter().any(JoinHandle::is_finished)
     }
 
     /// Adds an effect, to be submitted by the next `submit`.
@@ -253,7 +257,7 @@ impl<D: Disk> ThreadState<D> {
             match self.inboxes.wal.take(idle_after) {
                 Taken::Work(effects) => {
                     let began = Instant::now();
-                    let is_heard = self.work(&self.wal, |io_thread| io_thread.perform(effects));
+                    let is_heard = self.work(&self.wal, |thread| thread.perform(effects));
                     self.commits.0.observe(began.elapsed().as_secs_f64());
                     if !is_heard || !self.work(&self.wal, WalThread::keep_ahead) {
                         return;
@@ -264,7 +268,7 @@ impl<D: Disk> ThreadState<D> {
                     }
                 }
                 Taken::Idle => {
-                    if !self.work(&self.wal, IoThread::idle) {
+                    if !self.work(&self.wal, StorageThread::idle) {
                         return;
                     }
                 }
@@ -274,7 +278,7 @@ impl<D: Disk> ThreadState<D> {
                     }
                 }
                 Taken::Stopped => {
-                    self.work(&self.wal, IoThread::idle);
+                    self.work(&self.wal, StorageThread::idle);
                     return;
                 }
             }
@@ -290,7 +294,7 @@ impl<D: Disk> ThreadState<D> {
     fn run_rows(&self) {
         self.inboxes.background.attach();
         while let Taken::Work(effects) = self.inboxes.rows.take(None) {
-            if !self.work(&self.rows, |io_thread| io_thread.perform(effects)) {
+            if !self.work(&self.rows, |thread| thread.perform(effects)) {
                 return;
             }
         }
@@ -301,17 +305,17 @@ impl<D: Disk> ThreadState<D> {
     /// expect results.
     fn work<L>(
         &self,
-        io_thread: &Mutex<Option<L>>,
+        thread: &Mutex<Option<L>>,
         work: impl FnOnce(&mut L) -> Vec<StoreDone>,
     ) -> bool {
-        let mut io_thread = locked(io_thread);
-        self.report(io_thread.as_mut().map(work).unwrap_or_default())
+        let mut thread = locked(thread);
+        self.report(thread.as_mut().map(work).unwrap_or_default())
     }
 
     /// Notes a failure, and sends the results. Returns `false` if they have no receiver any more.
     fn report(&self, done: Vec<StoreDone>) -> bool {
         if let Some(StoreDone::Failed(failure)) = done.last() {
-            tracing::error!(store = %self.options.place, %failure, "storage failed; check the disk");
+            tracing::error!(%failure, "storage failed; check the disk");
             self.doubt(failure);
         }
         done.is_empty() || self.send_results(done)
@@ -332,16 +336,16 @@ impl<D: Disk> ThreadState<D> {
             let doubt = *locked(&self.doubt);
             match Engine::reopen(&self.disk, &OpenOptions { doubt, ..self.options }) {
                 Ok((engine, recovered)) => {
-                    tracing::info!(store = %self.options.place, "storage reopened");
+                    tracing::info!("storage reopened");
                     *locked(&self.doubt) = self.options.doubt;
-                    let (wal_thread, rows_thread, read_thread) = io_threads(engine, &self.inboxes);
+                    let (wal_thread, rows_thread, read_thread) = threads_of(engine, &self.inboxes);
                     self.open_pools(read_thread);
                     *wal = Some(wal_thread);
                     *rows = Some(rows_thread);
                     return self.send_results(vec![StoreDone::Reopened(Box::new(recovered))]);
                 }
                 Err(error) => {
-                    tracing::error!(store = %self.options.place, %error, "cannot reopen storage; check the disk");
+                    tracing::error!(%error, "cannot reopen storage; check the disk");
                     if let Some(failure) = damage::give_up(&self.disk, &error) {
                         return self.send_results(vec![StoreDone::Failed(failure)]);
                     }
@@ -360,7 +364,7 @@ impl<D: Disk> ThreadState<D> {
 
     /// Sends results. Returns whether they have a receiver.
     fn send_results(&self, done: Vec<StoreDone>) -> bool {
-        self.done.send((self.options.place.cell, done)).is_ok()
+        self.done.send(done).is_ok()
     }
 
     fn doubt(&self, failure: &StoreFailure) {
@@ -369,7 +373,7 @@ impl<D: Disk> ThreadState<D> {
     }
 }
 
-fn io_threads<D: Disk>(
+fn threads_of<D: Disk>(
     engine: Engine<D>,
     inboxes: &Arc<Inboxes>,
 ) -> (WalThread<D>, RowsThread, ReadThread) {
@@ -451,7 +455,7 @@ mod tests {
 
     #[test]
     fn background_reads_do_not_use_the_readers_of_clients() {
-        let inboxes = Arc::new(Inboxes::new(CellId::HOME, 0));
+        let inboxes = Arc::new(Inboxes::new(0));
         let mut threads =
             StorageThreads { inboxes, threads: Vec::new(), added: Added::default(), _done: None };
         threads.add(StoreEffect::Reads(ReadEffect::Partitions));

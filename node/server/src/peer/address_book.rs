@@ -3,7 +3,7 @@
 //! Why: a seed can be down when the other nodes start again. A node finds the nodes that it has met
 //! before without a seed.
 //! Shape: one small TOML file. A separate thread replaces it as a whole, because a sync would block
-//! the event loop.
+//! the thread of the connections.
 //! Invariants: an address is only a hint, because a node must prove its identity whenever it is
 //! dialed. If the file cannot be read, the node logs a warning and begins a new one. Dropping the
 //! book waits until everything is on disk.

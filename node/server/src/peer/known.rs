@@ -4,10 +4,9 @@
 //! Invariant: the source address of a connection replaces only the lookup of a name. An advertised
 //! port or IP address is never bypassed, because it may be that of a proxy.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::net::{IpAddr, SocketAddr};
 
-use quinn::Endpoint;
 use shoal_protocol::member::Member;
 use tokio::sync::Notify;
 
@@ -41,8 +40,6 @@ pub(super) struct KnownPeer {
     /// Notified when the node has a new address or process, so that attempts in flight are
     /// outdated.
     pub(super) moved: Notify,
-    /// The endpoint of the link, if the loop's own one does not reach the right loop of the node.
-    pub(super) endpoint: OnceCell<Endpoint>,
     pub(super) complaint: RefCell<Complaint>,
 }
 

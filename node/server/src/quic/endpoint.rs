@@ -53,7 +53,7 @@ pub(crate) fn share_port(socket: &Socket) -> io::Result<()> {
 /// Fails, because other systems do not spread the packets over the sockets.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn share_port(_: &Socket) -> io::Result<()> {
-    Err(io::Error::new(io::ErrorKind::Unsupported, "several `processors` need Linux"))
+    Err(io::Error::new(io::ErrorKind::Unsupported, "several `io_threads` need Linux"))
 }
 
 /// The QUIC settings that contain this node's certificate. When they change, existing connections
@@ -81,19 +81,8 @@ pub(crate) fn open(
     node: NodeId,
     number: u8,
 ) -> io::Result<quinn::Endpoint> {
-    open_with(EndpointConfig::new(Arc::new(reset_key(secret, node, number))), socket, sides)
-}
+    let mut config = EndpointConfig::new(Arc::new(reset_key(secret, node, number)));
 
-/// Starts QUIC on a socket that only dials, from a port that no later process will have.
-pub(crate) fn open_ephemeral(socket: UdpSocket) -> io::Result<quinn::Endpoint> {
-    open_with(EndpointConfig::default(), socket, None)
-}
-
-fn open_with(
-    mut config: EndpointConfig,
-    socket: UdpSocket,
-    sides: Option<&Sides>,
-) -> io::Result<quinn::Endpoint> {
     // quinn's default has only 2^24 ids. A new handshake would then often get the id of an open
     // connection, and hang.
     config.cid_generator(|| Box::new(RandomConnectionIdGenerator::default()));
@@ -312,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_loop_resets_the_connections_of_another_one() {
+    async fn no_socket_resets_the_connections_of_another_one() {
         let secret = ClusterSecret::new([1; 32]);
         let node = NodeId(1);
         let loopback = "127.0.0.1:0".parse().unwrap();

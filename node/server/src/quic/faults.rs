@@ -69,7 +69,8 @@ pub(super) fn wrap(socket: Arc<dyn AsyncUdpSocket>) -> io::Result<Arc<dyn AsyncU
 #[derive(Debug)]
 struct FaultySocket {
     socket: Arc<dyn AsyncUdpSocket>,
-    /// Whether peers recognize this socket. A node with several event loops dials from other ports.
+    /// Whether peers recognize this socket. A node with several I/O threads dials from another
+    /// port.
     is_listening: bool,
     runtime: Handle,
     /// One queue for each destination keeps the order. QUIC would take reordering for loss.

@@ -18,15 +18,14 @@ use std::time::Duration;
 
 use futures_util::future::select;
 use quinn::{Connection, Endpoint, Incoming};
-use shoal_core::node::WorkerId;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tracing::debug;
 
 use crate::config::limits::ServerLimits;
 use crate::connection::closing::{CLOSED, close};
-use crate::connection::event::{Event, EventSender};
-use crate::connection::gossip::{IncomingGossip, Opened, gossip};
+use crate::connection::event::EventSender;
+use crate::connection::gossip::{Opened, gossip};
 use crate::connection::links::{HELLO_WITHIN, serve_client, serve_peer};
 use crate::connection::outbox::LinkEnd;
 use crate::http::{Web, web_transport};
@@ -40,14 +39,14 @@ use crate::quic::packets::{Accepted, ConnectionTask, Handshake, contain};
 use crate::quic::windows::WindowPool;
 use crate::tls::{ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, ALPN_WEB, PeerIdentity};
 
-/// What the tasks of a loop's incoming connections share.
+/// What the tasks of a thread's incoming connections share.
 pub(crate) struct Acceptor {
     pub(crate) web: Web,
     pub(crate) sender: EventSender,
     pub(crate) limits: AcceptorLimits,
 }
 
-/// The limits of the incoming connections of all loops. Clones share them.
+/// The limits of the incoming connections of all threads. Clones share them.
 #[derive(Clone)]
 pub(crate) struct AcceptorLimits {
     windows: WindowPool,
@@ -76,7 +75,8 @@ impl AcceptorLimits {
 impl Acceptor {
     /// Starts the task that accepts the connections of an endpoint.
     pub(crate) fn start(self, endpoint: Endpoint) {
-        Rc::clone(&self.sender.shares).spawn(Payer::Listeners, accept(endpoint, self));
+        let sender = self.sender.clone();
+        sender.shares.spawn(Payer::Listeners, sender.essential(accept(endpoint, self)));
     }
 }
 
@@ -127,10 +127,6 @@ async fn admit(incoming: Incoming, slot: impl Future<Output = FairSlot>, accepto
         .await;
     }
 
-    if permit.payer() == Payer::Nodes {
-        // The connection can go on in another loop.
-        return task.detach();
-    }
     drop(permit);
     task.end(CLOSED).await;
 }
@@ -176,11 +172,6 @@ async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &Connect
     let Ok(Ok((send, receive))) = timeout(HELLO_WITHIN, connection.accept_bi()).await else {
         return debug!(%from, "no stream opened");
     };
-    if alpn == ALPN_GOSSIP && is_nodes && sender.worker != WorkerId::FIRST {
-        let incoming = IncomingGossip { connection: connection.clone(), send, receive };
-        // The send fails only if the node is stopping, which needs no handling.
-        return drop(sender.send(Event::GossipOpened(Box::new(incoming))).await);
-    }
     let send = contain(send);
     let receive = contain(receive);
     let conversation = pin!(async {

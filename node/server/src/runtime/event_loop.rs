@@ -1,131 +1,211 @@
-//! An event loop of a node: the only place where time, messages and results of disk work reach the
+//! The event loop of a node: the only place where time, messages and results of disk work reach the
 //! `Node`.
 //!
 //! Shape: the loop waits for any of them, passes a batch to the node, performs the effects of the
 //! whole batch, and waits again. So all WAL records of a batch are written and synced as one group,
-//! and all frames for one connection leave in one write. A node has a loop for each of its
-//! `processors` (`shared_node`). The first one also gossips, and takes the orders of the program
-//! (`orders`).
-//! Invariants: the loop never waits for a connection, and blocks only until other loops have ended
-//! their iterations. Results of storage are handled before new work. During a graceful stop every
-//! open request gets its response (within `DRAIN_WITHIN`), and every connection gets a goodbye.
+//! and all frames for one connection leave in one write. It runs on the main thread, and
+//! owns the node, which therefore needs no lock.
+//! Invariants: the loop never waits for a connection or a disk. Results of storage are handled
+//! before new work. During a graceful stop every request that the node has begun gets its response
+//! (within `DRAIN_WITHIN`), and every connection gets a goodbye.
 
 mod admission;
-mod orders;
+mod connections;
+mod controls;
+mod gossip_links;
 mod shutdown;
 mod token_checks;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::Endpoint;
 use shoal_protocol::client::{ClientRequest, ClientResponse, Status};
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::{NodeId, RequestId};
-use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::peer::{PeerCall, PeerResponse, Refusal};
 use shoal_protocol::time::Now;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{spawn_local, yield_now};
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
-pub(crate) use self::orders::Control;
-use self::orders::next_control;
-pub(crate) use self::shutdown::StopStage;
-pub(crate) use self::token_checks::TokenChecks;
+use self::connections::Connections;
+pub(crate) use self::controls::Control;
+use self::gossip_links::GossipLinks;
+use self::shutdown::StopStage;
+use self::token_checks::TokenChecks;
 use shoal_core::admission::Reservation;
 use shoal_core::cluster::set_aside::Ending;
-use shoal_core::node::{ConnectionId, Effect, Input, Parcel, WorkerId};
-use shoal_storage::{CellId, StoreDone};
+use shoal_core::node::{ConnectionId, Effect, Input, Node};
+use shoal_storage::StoreDone;
 
-use super::loops::Common;
-use super::mail::{LoopOrder, Mail};
-use super::shared_node::{NextIteration, NodeAccess};
-use crate::connection::connections::Connections;
-use crate::connection::event::{Event, EventSender};
-use crate::connection::gossip::{self, GossipLinks, Sent};
-use crate::os::clock::CpuTime;
+use super::io_threads::{BATCH_COUNT_MAX, Io};
+use crate::auth::Authenticator;
+use crate::connection::command::{Command, OutboxId};
+use crate::connection::event::Event;
+use crate::http::Web;
+use crate::os::clock::{Clock, CpuTime};
 use crate::os::storage_threads::StorageThreads;
-use crate::peer::PeerLinks;
 use crate::telemetry::audit::Audit;
+use crate::telemetry::region_traffic::RegionTraffic;
 use crate::telemetry::request_times::{Meter, operation};
 use crate::telemetry::tracer::{RequestName, Tracer};
 
-/// The state of one event loop.
-pub(crate) struct EventLoop<'n> {
-    pub(crate) common: &'n Common,
-    pub(crate) node: NodeAccess<'n>,
-    /// The endpoint on the node's port.
-    pub(crate) endpoint: Endpoint,
-    pub(crate) sender: EventSender,
-    pub(crate) events: mpsc::Receiver<Event>,
-    /// Only the first loop has these.
-    pub(crate) controls: Option<mpsc::Receiver<Control>>,
-    /// The threads of this loop's cells.
-    pub(crate) storage: BTreeMap<CellId, StorageThreads>,
-    /// Results of the storage threads.
-    pub(crate) stored: mpsc::UnboundedReceiver<(CellId, Vec<StoreDone>)>,
-    pub(crate) peers: PeerLinks,
-    /// A buffer for the effects that are being performed.
-    pub(crate) performed: Vec<Effect>,
-    pub(crate) connections: Connections,
-    pub(crate) token_checks: TokenChecks,
-    pub(crate) meter: Meter,
-    pub(crate) audit: Audit,
-    pub(crate) tracer: Tracer,
-    pub(crate) gossip_links: GossipLinks,
-    pub(crate) cut: BTreeSet<NodeId>,
-    pub(crate) stage: StopStage,
-    /// Whether this loop has responded to its last client during a stop.
-    pub(crate) is_drained: bool,
-    pub(crate) is_abandoned: bool,
-    /// The reason to report if the loop is abandoned.
-    pub(crate) end: LoopEnd,
-    /// Callers to be told when the node serves data.
-    pub(crate) awaiting: Vec<oneshot::Sender<()>>,
-    /// When the loop last looked for requests without a client.
-    pub(crate) looked_at: Instant,
-    pub(crate) cpu: CpuTime,
+/// The node, and what else the event loop gets from `assembly`.
+pub(super) struct NodeParts {
+    pub(super) node: Node,
+    /// The first effects of the node.
+    pub(super) effects: Vec<Effect>,
+    pub(super) own: (NodeId, u64),
+    pub(super) clock: Clock,
+    pub(super) cpu: CpuTime,
+    pub(super) controls: mpsc::Receiver<Control>,
+    pub(super) priority_events: mpsc::Receiver<Event>,
+    pub(super) priority_sender: mpsc::Sender<Event>,
+    pub(super) storage: StorageThreads,
+    pub(super) stored: mpsc::UnboundedReceiver<Vec<StoreDone>>,
+    pub(super) web: Web,
+    pub(super) authenticator: Authenticator,
+    pub(super) meter: Meter,
+    pub(super) audit: Audit,
+    pub(super) tracer: Tracer,
+    pub(super) traffic: RegionTraffic,
 }
 
-/// The reason for which a loop has ended, from the best to the worst.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The state of the event loop.
+pub(super) struct EventLoop {
+    node: Node,
+    /// This node's id and boot nonce. They identify a connection of the node to itself.
+    own: (NodeId, u64),
+    /// The node's effects that are not performed yet, and an empty buffer for the next ones.
+    effects: Vec<Effect>,
+    spare_effects: Vec<Effect>,
+    clock: Clock,
+    /// The time of the present iteration.
+    now: Now,
+    cpu: CpuTime,
+
+    // The program, and storage.
+    controls: mpsc::Receiver<Control>,
+    /// Callers to be told when the node serves data.
+    awaiting: Vec<oneshot::Sender<()>>,
+    stage: StopStage,
+    /// Set when the loop must end at once.
+    end: Option<LoopEnd>,
+    storage: StorageThreads,
+    /// Results of the storage threads.
+    stored: mpsc::UnboundedReceiver<Vec<StoreDone>>,
+
+    // Connections.
+    io: Io,
+    /// The events of gossip, and of the tasks of this loop.
+    priority_events: mpsc::Receiver<Event>,
+    priority_sender: mpsc::Sender<Event>,
+    connections: Connections,
+    gossip_links: GossipLinks,
+    /// The nodes that fault injection has cut off.
+    cut: BTreeSet<NodeId>,
+    /// The watches of `Event::NotSent` in this iteration, each with its link.
+    unsent_watches: Vec<(OutboxId, u64)>,
+    /// When the loop last looked for requests without a client.
+    looked_at: Instant,
+
+    // Access control.
+    web: Web,
+    authenticator: Authenticator,
+    token_checks: TokenChecks,
+    /// The version of the cluster metadata that `web` has results of; `None` if the keys of an
+    /// issuer have changed since.
+    published_version: Option<u64>,
+
+    // Telemetry.
+    meter: Meter,
+    audit: Audit,
+    tracer: Tracer,
+    traffic: RegionTraffic,
+}
+
+/// The reason for which the loop has ended.
+#[derive(Debug)]
 pub(crate) enum LoopEnd {
     /// A graceful stop is complete.
     Stopped,
-    /// The `RunningServer` was dropped, or another loop has failed. Open work was not finished.
+    /// The `RunningServer` was dropped. Open work was not finished.
     Abandoned,
+    /// See `Event::Panicked`.
+    Panicked,
     /// See `Effect::End`.
     Ended(Ending),
-    /// The storage threads are gone.
+    /// A storage thread has ended.
     StorageGone,
 }
 
 enum Woken {
     Control(Option<Control>),
     Stored(usize),
-    Events,
-    Due,
+    Priority(Box<Event>),
+    /// Events have arrived, or queued work is due.
+    Work,
     Timer,
 }
 
-impl EventLoop<'_> {
+impl EventLoop {
+    pub(super) fn new(parts: NodeParts, io: Io) -> Self {
+        Self {
+            node: parts.node,
+            own: parts.own,
+            effects: parts.effects,
+            spare_effects: Vec::new(),
+            clock: parts.clock,
+            now: parts.clock.now(),
+            cpu: parts.cpu,
+            controls: parts.controls,
+            awaiting: Vec::new(),
+            stage: StopStage::Serving,
+            end: None,
+            storage: parts.storage,
+            stored: parts.stored,
+            io,
+            priority_events: parts.priority_events,
+            priority_sender: parts.priority_sender,
+            connections: Connections::default(),
+            gossip_links: GossipLinks::default(),
+            cut: BTreeSet::new(),
+            unsent_watches: Vec::new(),
+            looked_at: Instant::now(),
+            web: parts.web,
+            authenticator: parts.authenticator,
+            token_checks: TokenChecks::default(),
+            published_version: None,
+            meter: parts.meter,
+            audit: parts.audit,
+            tracer: parts.tracer,
+            traffic: parts.traffic,
+        }
+    }
+
     /// Runs until the node has stopped.
-    pub(crate) async fn run(mut self) -> LoopEnd {
+    pub(super) async fn run(mut self) -> LoopEnd {
         let mut done = Vec::new();
         let mut events = Vec::new();
-        self.node.gather();
-        self.perform();
-        let mut next_iteration = self.node.end_iteration();
+        self.read_clocks();
+        self.end_iteration();
 
         // Nearly every request changes the next deadline. A wake-up that is too early now and then
         // costs less than a new timer for each change.
         let mut alarm = pin!(sleep_until(Instant::now()));
         let mut alarm_at = None;
-        while !self.is_abandoned {
+        loop {
+            if self.storage.has_lost_thread() {
+                self.end = Some(LoopEnd::StorageGone);
+            }
+            if let Some(end) = self.end.take() {
+                self.storage.abandon();
+                return end;
+            }
             if let Some(next) =
-                self.next_timer(next_iteration).filter(|next| alarm_at.is_none_or(|at| *next < at))
+                self.next_timer().filter(|next| alarm_at.is_none_or(|at| *next < at))
             {
                 alarm.as_mut().reset(next);
                 alarm_at = Some(next);
@@ -135,118 +215,120 @@ impl EventLoop<'_> {
             // connection tasks run first.
             let woken = tokio::select! {
                 biased;
-                control = next_control(self.controls.as_mut()) => Woken::Control(control),
-                count = self.stored.recv_many(&mut done, BATCH_COUNT_MAX), if !self.storage.is_empty() => Woken::Stored(count),
-                _ = self.events.recv_many(&mut events, BATCH_COUNT_MAX) => Woken::Events,
-                () = self.node.wait_for_mail() => Woken::Due,
-                () = yield_now(), if next_iteration.is_behind => Woken::Due,
+                control = self.controls.recv() => Woken::Control(control),
+                count = self.stored.recv_many(&mut done, BATCH_COUNT_MAX) => Woken::Stored(count),
+                Some(event) = self.priority_events.recv() => Woken::Priority(Box::new(event)),
+                () = self.io.receive(&mut events) => Woken::Work,
+                () = yield_now(), if self.node.is_behind() => Woken::Work,
                 () = &mut alarm, if alarm_at.is_some() => Woken::Timer,
             };
 
-            self.node.begin_iteration();
-            let began = self.node.now().instant;
-            self.cpu.refresh(began);
-            self.take_mail();
+            self.read_clocks();
             match woken {
-                Woken::Control(None) => self.order(LoopOrder::Abandon),
+                Woken::Control(None) => self.end = Some(LoopEnd::Abandoned),
                 Woken::Control(Some(control)) => self.handle_control(control),
                 Woken::Stored(0) => return LoopEnd::StorageGone,
-                Woken::Stored(_) => self.take_stored(&mut done),
-                // This loop has a sender of the channel, so the channel never closes.
-                Woken::Events => {
-                    for event in events.drain(..) {
-                        self.take(event);
+                Woken::Stored(_) => {
+                    for done in done.drain(..).flatten() {
+                        self.handle(Input::Stored(done));
                     }
                 }
-                Woken::Due => {}
+                Woken::Priority(event) => self.take(*event),
+                Woken::Work => {}
                 Woken::Timer => alarm_at = None,
             }
-
-            if self.node.is_tick_due() {
-                self.handle(Input::Tick);
-            }
-            while self.node.may_resume() {
-                self.handle(Input::Resume { worker: self.node.id() });
-            }
-            self.end_abandoned_requests();
-            self.perform();
-            self.check_tokens(began);
-            if !self.awaiting.is_empty() || self.stage != StopStage::Serving {
-                self.tell_if_serving();
-                self.continue_stop();
-                self.perform();
-            }
-            self.common.web.cache.follow(self.node.read().metadata_version());
-            next_iteration = self.node.end_iteration();
+            // Connections are served whatever has woken the loop, or busy storage would starve
+            // them.
+            self.take_events(&mut events);
+            self.end_iteration();
 
             if self.has_parted() {
                 return self.finish().await;
             }
-            // While results of storage or mail keep coming, the loop never waits, and no socket
-            // would be read.
-            if next_iteration.is_behind
-                || self.common.node.clock.timer(began).elapsed() >= LONG_ITERATION
+            // While results of storage keep coming, the loop never waits, and the tasks of this
+            // thread would not run.
+            if self.node.is_behind()
+                || self.clock.timer(self.now.instant).elapsed() >= LONG_ITERATION
             {
                 yield_now().await;
             }
         }
-        for threads in self.storage.values() {
-            threads.abandon();
-        }
-        self.end
     }
 
-    fn next_timer(&self, next_iteration: NextIteration) -> Option<Instant> {
-        let deadline =
-            next_iteration.deadline.into_iter().chain(self.token_checks.next_deadline()).min();
-        let node = deadline.map(|deadline| self.common.node.clock.timer(deadline));
-        let stage = match self.stage {
-            StopStage::Serving => None,
-            StopStage::Draining(_) | StopStage::Leaving(_) if self.controls.is_none() => None,
-            StopStage::Draining(until) | StopStage::Leaving(until) | StopStage::Parting(until) => {
-                Some(until)
-            }
-        };
-        // Another loop can bring about what the first one waits for, and does not wake it.
-        let waits = self.controls.is_some() && (stage.is_some() || !self.awaiting.is_empty());
-        let look = (waits && self.common.node.loops_count() > 1)
-            .then(|| Instant::now() + LOOK_AGAIN_AFTER);
-        let abandoned =
-            self.connections.may_have_abandoned().then(|| self.looked_at + CHECK_ABANDONED_EVERY);
-        [node, stage, look, abandoned].into_iter().flatten().min()
+    /// Sets the time of an iteration.
+    fn read_clocks(&mut self) {
+        let read = self.clock.now();
+        self.now = self.node.on_time(read);
+        self.web.time.correct(read.wall, self.now.wall);
+        self.cpu.refresh(self.now.instant);
     }
 
-    fn take_stored(&mut self, results: &mut Vec<(CellId, Vec<StoreDone>)>) {
-        for (cell, done) in results.drain(..) {
-            for done in done {
-                self.handle(Input::Stored { cell, done });
-            }
+    /// Handles the events in `received` and those that have arrived since, gossip first.
+    fn take_events(&mut self, received: &mut Vec<Event>) {
+        for _ in 0..self.priority_events.len() {
+            let Ok(event) = self.priority_events.try_recv() else { break };
+            self.take(event);
         }
-        // Connections run even when storage returns results without a pause.
-        for _ in 0..BATCH_COUNT_MAX {
-            let Ok(event) = self.events.try_recv() else { break };
+        self.io.receive_arrived(received);
+        for event in received.drain(..) {
             self.take(event);
         }
     }
 
-    /// Handles the mail of other loops.
-    fn take_mail(&mut self) {
-        while let Some(mail) = self.node.received.pop_front() {
-            match mail {
-                Mail::Effect(effect) => self.node.effects.push(effect),
-                Mail::Input(input) => self.handle(input),
-                Mail::Order(order) => self.follow(order),
-                Mail::Gossip(incoming) => {
-                    _ = spawn_local(gossip::take_over(incoming, self.sender.clone()))
-                }
-            }
+    /// Does the work that is due, and performs all effects of the iteration.
+    fn end_iteration(&mut self) {
+        let now = self.now.instant;
+        if self.node.next_deadline().is_some_and(|at| at <= now) {
+            self.handle(Input::Tick);
         }
+        while self.node.may_resume(now) {
+            self.handle(Input::Resume);
+        }
+        self.end_abandoned_requests();
+        self.perform();
+        self.check_tokens(now);
+        if !self.awaiting.is_empty() || self.stage != StopStage::Serving {
+            self.tell_if_serving();
+            self.continue_stop();
+            self.perform();
+        }
+        self.publish_metadata();
+        self.io.flush();
+    }
+
+    /// Renews what the threads of the connections know of the cluster metadata, if that has
+    /// changed.
+    fn publish_metadata(&mut self) {
+        let version = self.node.metadata_version();
+        if self.published_version.replace(version) != Some(version) {
+            self.web.cache.clear();
+            self.web.signatures.follow(&self.node);
+        }
+    }
+
+    fn next_timer(&self) -> Option<Instant> {
+        let deadline =
+            self.node.next_deadline().into_iter().chain(self.token_checks.next_deadline()).min();
+        let node = deadline.map(|deadline| self.clock.timer(deadline));
+        let stage = match self.stage {
+            StopStage::Serving => None,
+            StopStage::Draining(until) | StopStage::Leaving(until) | StopStage::Parting(until) => {
+                Some(until)
+            }
+        };
+        let abandoned =
+            self.connections.may_have_abandoned().then(|| self.looked_at + CHECK_ABANDONED_EVERY);
+        [node, stage, abandoned].into_iter().flatten().min()
     }
 
     /// Handles one message of a connection task.
     fn take(&mut self, event: Event) {
-        let now = self.node.now();
+        let now = self.now;
         match event {
+            Event::Input(input @ Input::IssuerKeys(_)) => {
+                self.handle(input);
+                self.published_version = None;
+            }
             Event::Input(input) => self.input(now, input, None),
             Event::TracedCall { input, parent } => {
                 let id = format!("{:032x}", parent.trace).into();
@@ -256,20 +338,14 @@ impl EventLoop<'_> {
             Event::Trace { link, request, parent } => {
                 self.tracer.on_peer_request((link, request), parent, now.instant)
             }
-            Event::ClientHello { connection, hello, credentials, outbox, verdict } => {
-                let welcomed = self.welcome(now, &hello, &credentials);
-                if let Ok((_, principal)) = &welcomed {
-                    outbox.bill(&self.node.read().budget().account(principal.tenant));
-                    self.token_checks.add(connection, principal, &outbox);
-                    self.connections.add_client(connection, outbox);
-                }
-                let _ = verdict.send(welcomed);
+            Event::ClientHello { connection, hello, credentials, verdict } => {
+                let _ = verdict.send(self.welcome(now, connection, &hello, &credentials));
             }
             Event::ClientThrottled(by, error) => {
                 self.audit.throttled_client(now.instant, &by, &error)
             }
-            Event::ClientGone { connection } => {
-                self.connections.remove_client(connection);
+            Event::ClientGone { connection, held } => {
+                self.connections.remove_client(connection, held);
                 self.token_checks.remove(connection);
             }
             // The client has given up while its request waited for this loop.
@@ -281,10 +357,11 @@ impl EventLoop<'_> {
                             | ClientRequest::Transaction(_)
                             | ClientRequest::Turn(_)
                     ) => {}
-            Event::Request { credentials, call, name, reply_to } => {
+            Event::Request { connection, credentials, call, name, reply_to } => {
                 match self.caller(now, &credentials) {
                     Ok(caller) => {
-                        let (connection, request) = self.connections.expect(reply_to);
+                        self.connections.http_requests.insert(connection, reply_to);
+                        let request = RequestId(0);
                         self.cache_keyspace(&call.request);
                         let _named = name.enter_span(&call.request);
                         self.input(
@@ -306,33 +383,36 @@ impl EventLoop<'_> {
                 let _ = reply_to.send(self.status());
             }
             Event::Metrics { reply_to } => {
-                let _ = reply_to.send(self.node.whole(|node, now, _| node.metrics(now.instant)));
+                let _ = reply_to.send(self.node.metrics(now.instant));
             }
-            Event::PeerHello { link, source, hello, outbox, verdict } => {
-                let _ = verdict.send(self.greet(link, source, &hello, outbox));
+            Event::PeerHello { link, source, hello, verdict } => {
+                let _ = verdict.send(self.greet(link, source, &hello));
             }
             Event::LinkGone { link } => {
                 self.tracer.link_gone(link);
-                self.connections.remove_link(link);
+                self.connections.remove_incoming(link);
             }
-            Event::GossipUp { hello, link, verdict } => {
-                let _ = verdict.send(self.gossip_up(&hello, link));
+            Event::GossipUp { id, hello, is_incoming, verdict } => {
+                let _ = verdict.send(self.gossip_up(id, &hello, is_incoming));
             }
-            Event::GossipOpened(incoming) => {
-                self.node.send(WorkerId::FIRST, Mail::Gossip(incoming))
-            }
+
             Event::GossipGone { node, id } => self.gossip_links.remove(node, id),
             Event::GossipUnreachable { node } => self.gossip_links.give_up(node),
             Event::OwnHello { reply_to } => {
-                let _ = reply_to.send(self.hello());
+                let _ = reply_to.send(self.node.hello());
             }
             Event::Found { hello, seed, verdict } => {
                 let _ = verdict.send(self.found(&hello, seed));
             }
-            Event::PeerUp { hello, outbox, verdict } => {
-                let _ = verdict.send(self.peer_up(hello, outbox));
+            Event::PeerUp { link, hello, verdict } => {
+                let _ = verdict.send(self.peer_up(link, hello));
             }
             Event::PeerDown { node } => self.peer_down(node),
+            Event::NotSent { link, to, request, watch_number } => {
+                self.refuse_call(to, request);
+                self.unsent_watches.extend(watch_number.map(|number| (link, number)));
+            }
+            Event::Panicked => self.end = Some(LoopEnd::Panicked),
         }
     }
 
@@ -341,14 +421,12 @@ impl EventLoop<'_> {
         // Otherwise the audit log would take the refused changes of this loop iteration for ones
         // without a response, and log each.
         self.perform();
-        let now = self.node.now();
+        let now = self.now;
         self.meter.gone(&connections);
         self.audit.gone(&connections);
         for connection in connections.iter() {
             self.tracer.client_gone(*connection, now.instant);
         }
-        self.node
-            .tell_others(|| Mail::Input(Input::ClientsGone { connections: connections.clone() }));
         self.handle(Input::ClientsGone { connections });
     }
 
@@ -367,9 +445,9 @@ impl EventLoop<'_> {
     }
 
     /// Returns the node's status. While the node stops, the status says that it does not serve.
-    fn status(&mut self) -> Status {
-        let mut status = self.node.status();
-        if self.common.web.lame_duck.has_begun() {
+    fn status(&self) -> Status {
+        let mut status = self.node.status(self.now.instant);
+        if self.web.lame_duck.has_begun() {
             status.ready = Err(STOPPING.to_owned());
         }
         if self.stage != StopStage::Serving {
@@ -392,7 +470,7 @@ impl EventLoop<'_> {
                 self.audit.name(of, id);
             }
             if self.stage != StopStage::Serving {
-                return self.respond(*connection, *request, &Err(stopping()), None);
+                return self.respond(*connection, *request, Err(stopping()), None);
             }
         }
         self.handle(input);
@@ -401,11 +479,11 @@ impl EventLoop<'_> {
     /// Passes an input to the node, and tells the node how much processor time it has taken.
     fn handle(&mut self, input: Input) {
         let began = Instant::now();
-        self.node.handle(input);
+        self.node.handle(self.now, input, &mut self.effects);
         let mut took = began.elapsed();
         if took >= MEASURED_MIN {
-            // On a busy machine, the loop may have been interrupted, or it has waited for other
-            // loops. Reading the processor time is slow.
+            // On a busy machine, the loop may have been interrupted. Reading the processor time is
+            // slow.
             took = took.min(self.cpu.lap());
         }
         self.node.took(took);
@@ -415,100 +493,99 @@ impl EventLoop<'_> {
         &mut self,
         connection: ConnectionId,
         request: RequestId,
-        result: &Result<ClientResponse, RequestError>,
+        result: Result<ClientResponse, RequestError>,
         reservation: Option<Reservation>,
     ) {
         // The token may have expired or been revoked while a watch was waiting.
         if let (Ok(ClientResponse::Changes(_)), Some(principal)) =
-            (result, self.audit.principal((connection, request)))
-            && let Err(error) = self.node.read().check_proof(self.node.now(), principal)
+            (&result, self.audit.principal((connection, request)))
+            && let Err(error) = self.node.check_proof(self.now, principal)
         {
-            return self.respond(connection, request, &Err(error), None);
+            return self.respond(connection, request, Err(error), None);
         }
-        let now = self.common.node.clock.now().instant;
+        let now = self.clock.now().instant;
         self.tracer.on_response(
             (connection, request),
             result.as_ref().err().map(RequestError::code),
             now,
         );
-        self.meter.on_response((connection, request), result, now);
-        self.count_refusals((connection, request), result, now);
-        self.audit.on_response((connection, request), result, now);
-        self.connections.respond_to_client(connection, request, result, reservation);
+        self.meter.on_response((connection, request), &result, now);
+        self.count_refusals((connection, request), &result, now);
+        self.audit.on_response((connection, request), &result, now);
+        let command = match self.connections.http_requests.remove(&connection) {
+            Some(reply_to) => Command::RespondOverHttp { reply_to, result: (result, reservation) },
+            None => Command::RespondToClient { request, result, reservation },
+        };
+        self.io.send(connection, command);
     }
 
-    /// Sends gossip to a node. If there is no connection yet, one is opened.
-    fn gossip(&mut self, to: NodeId, parcel: Parcel) {
-        match self.gossip_links.send(to, parcel) {
-            Sent::Gone => {}
-            Sent::Unconnected => {
-                if !self.peers.dial_for_gossip(to) {
-                    self.gossip_links.give_up(to);
-                }
-            }
-            Sent::Sized(bytes) => self.node.handle(Input::PacketSize { to, bytes }),
+    /// Sends a request to another node. Without a link it is dropped, because the node has got
+    /// `Input::PeerDown`.
+    fn call(&mut self, to: NodeId, request: RequestId, call: PeerCall) {
+        let Some(link) = self.connections.link_to(to) else { return };
+        if !self.io.has_capacity(link) {
+            return self.refuse_call(to, request);
         }
+        let parent = self.tracer.parent_of(request);
+        self.io.send(link, Command::Call { to, request, call, parent });
     }
 
-    /// Performs the node's pending effects, then submits their disk work as one batch for each
-    /// store.
+    /// Tells the node that one of its requests was not sent.
+    fn refuse_call(&mut self, to: NodeId, request: RequestId) {
+        let response = PeerResponse::Refused(Refusal::overloaded(Resource::Links));
+        self.handle(Input::PeerResponse { from: to, request, response });
+    }
+
+    /// Performs the node's pending effects, then submits their disk work as one batch.
     fn perform(&mut self) {
-        let mut effects = std::mem::take(&mut self.performed);
-        // Sending gossip can change the largest packet size. The node is told, and may respond with
-        // further effects. Gathering it can bring more mail.
-        while self.node.has_work() && !self.is_abandoned {
-            self.take_mail();
-            std::mem::swap(&mut self.node.effects, &mut effects);
+        let mut effects = std::mem::take(&mut self.spare_effects);
+        // The node hears at once of a request that cannot be sent, and may respond with further
+        // effects.
+        while !self.effects.is_empty() && self.end.is_none() {
+            std::mem::swap(&mut self.effects, &mut effects);
             for effect in effects.drain(..) {
                 self.perform_one(effect);
             }
         }
-        self.connections.forget_unsent();
         effects.shrink_to(BATCH_COUNT_MAX);
-        self.performed = effects;
-        for (cell, threads) in &mut self.storage {
-            threads.submit(self.node.storage_pressure(*cell));
+        self.spare_effects = effects;
+
+        // The node has cancelled what it wanted to cancel before it knew of these refusals.
+        for (link, watch_number) in self.unsent_watches.drain(..) {
+            self.io.send(link, Command::ForgetUnsent { watch_number });
         }
+        self.storage.submit(self.node.storage_pressure());
     }
 
     fn perform_one(&mut self, effect: Effect) {
         match effect {
             Effect::RespondToClient { connection, request, result, reservation } => {
-                self.respond(connection, request, &result, reservation);
+                self.respond(connection, request, result, reservation);
             }
-            Effect::Call { to, request, call } => {
-                if let Err(refusal) =
-                    self.connections.call(to, request, &call, self.tracer.parent_of(request))
-                {
-                    self.handle(Input::PeerResponse {
-                        from: to,
-                        request,
-                        response: PeerResponse::Refused(refusal),
-                    });
-                }
-            }
+            Effect::Call { to, request, call } => self.call(to, request, call),
             Effect::RespondToPeer { link, request, response } => {
-                self.tracer.on_peer_response((link, request), &response, &self.common.node.clock);
-                self.connections.respond_to_peer(link, request, &response);
+                self.tracer.on_peer_response((link, request), &response, &self.clock);
+                self.io.send(link, Command::RespondToPeer { request, response });
             }
             Effect::DropPeerCall { link, request } => {
-                self.tracer.peer_dropped((link, request), &self.common.node.clock);
-                self.connections.drop_peer_call(link, request);
+                self.tracer.peer_dropped((link, request), &self.clock);
+                self.io.send(link, Command::DropPeerCall { request });
             }
-            Effect::TimeJumped => self.order(LoopOrder::DismissClients),
-            Effect::End(ending) => {
-                self.end = LoopEnd::Ended(ending);
-                self.order(LoopOrder::Abandon);
+            Effect::TimeJumped => {
+                let reason = "the node's time has changed: connect again";
+                for client in self.connections.clients() {
+                    self.io.send(
+                        client,
+                        Command::Goodbye(RequestError::NotServing { reason: reason.into() }),
+                    );
+                }
             }
+            Effect::End(ending) => self.end = Some(LoopEnd::Ended(ending)),
             Effect::FetchIssuerKeys(fetch) => self.fetch_issuer_keys(fetch),
-            Effect::Traced(traced) => {
-                self.tracer.traced(traced, self.common.node.clock.now().instant)
-            }
-            Effect::Gossip { to, parcel } => self.gossip(to, parcel),
+            Effect::Traced(traced) => self.tracer.traced(traced, self.clock.now().instant),
+            Effect::Gossip { to, parcel } => self.gossip_links.send(&mut self.io, to, parcel),
             Effect::Learn { member } => self.learn(member, None),
-            Effect::Store { cell, effect } => {
-                self.storage.get_mut(&cell).expect("the cell belongs to this loop").add(effect)
-            }
+            Effect::Store(effect) => self.storage.add(effect),
         }
     }
 }
@@ -521,12 +598,7 @@ fn stopping() -> RequestError {
 const MEASURED_MIN: Duration = Duration::from_millis(1);
 /// After an iteration of this length, the tasks of the connections run first.
 const LONG_ITERATION: Duration = Duration::from_millis(5);
-/// Most inputs handled before their effects are performed. Guess: about as many small writes as one
-/// sync of the WAL covers.
-const BATCH_COUNT_MAX: usize = 1_024;
 /// Interval of looking for requests without a client. Guess: long compared with a request, short
 /// compared with a watch.
 const CHECK_ABANDONED_EVERY: Duration = Duration::from_millis(100);
 const STOPPING: &str = "the node is stopping";
-/// Interval in which the first loop looks whether the node serves, or may stop.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);

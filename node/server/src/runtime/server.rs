@@ -20,9 +20,9 @@ use shoal_storage::engine::{OpenError, set_aside};
 use tokio::sync::{mpsc, oneshot};
 
 use super::event_loop::{Control, LoopEnd};
-use super::loops;
 use super::renewal::{Renewal, Renewer};
 use super::sockets::Sockets;
+use super::threads;
 use crate::config::{ConfigError, ServerConfig};
 use crate::os::disk::DirectoryDisk;
 use crate::tls::TlsError;
@@ -128,7 +128,7 @@ impl Server {
             .spawn(move || {
                 let data_dir = config.data_dir.clone();
                 let reserve_bytes = config.limits.disk.reserve_bytes as u64;
-                if let Some(how) = loops::run(config, sockets, controls, started) {
+                if let Some(how) = threads::run(&config, sockets, controls, started) {
                     // After a drop, no receiver waits for this message.
                     let _ = end.send(conclude(how, &data_dir, reserve_bytes));
                 }
@@ -255,6 +255,7 @@ impl Stopper {
 fn conclude(end: LoopEnd, data_dir: &Path, reserve_bytes: u64) -> Result<(), ServerFailure> {
     Err(match end {
         LoopEnd::Stopped | LoopEnd::Abandoned => return Ok(()),
+        LoopEnd::Panicked => ServerFailure::Panicked,
         LoopEnd::StorageGone => ServerFailure::Storage,
         LoopEnd::Ended(Ending::OnlyCopy { damaged }) => ServerFailure::Damaged {
             file: damaged,

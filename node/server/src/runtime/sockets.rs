@@ -14,12 +14,12 @@ pub struct Sockets {
     pub(crate) tcp: TcpListener,
 }
 
-/// The sockets of one event loop.
-pub(crate) struct LoopSockets {
+/// The sockets of one thread.
+pub(crate) struct ThreadSockets {
     pub(crate) udp: UdpSocket,
     pub(crate) tcp: TcpListener,
-    /// A port from which only this loop dials. On a shared port, the responses could reach another
-    /// loop.
+    /// A port from which the node dials, for the first of several threads. On the shared port, the
+    /// responses could reach another thread.
     pub(crate) dialing: Option<UdpSocket>,
 }
 
@@ -44,12 +44,12 @@ impl Sockets {
         }
     }
 
-    /// Returns sockets for `count` event loops. The first socket was bound alone, so the port was
+    /// Returns sockets for `count` threads. The first socket was bound alone, so the port was
     /// free; and a second process that begins in the same way still fails.
-    pub(crate) fn divide(self, count: u8) -> io::Result<Vec<LoopSockets>> {
+    pub(crate) fn divide(self, count: u8) -> io::Result<Vec<ThreadSockets>> {
         let Self { udp, tcp } = self;
         if count == 1 {
-            return Ok(vec![LoopSockets { udp, tcp, dialing: None }]);
+            return Ok(vec![ThreadSockets { udp, tcp, dialing: None }]);
         }
         let address = udp.local_addr()?;
         endpoint::share_port(&SockRef::from(&udp))?;
@@ -65,14 +65,10 @@ impl Sockets {
 
         let mut any_port = address;
         any_port.set_port(0);
-        let of_loop = |udp| {
-            Ok(LoopSockets {
-                udp,
-                tcp: tcp.try_clone()?,
-                dialing: Some(endpoint::bind(any_port, false)?),
-            })
-        };
-        [udp].into_iter().chain(others).map(of_loop).collect()
+        let mut dialing = Some(endpoint::bind(any_port, false)?);
+        let of_thread =
+            |udp| Ok(ThreadSockets { udp, tcp: tcp.try_clone()?, dialing: dialing.take() });
+        [udp].into_iter().chain(others).map(of_thread).collect()
     }
 
     /// Returns the address that the sockets have.

@@ -66,15 +66,7 @@ impl Audit {
             refusals.get_or_create(&[("code", code)]).inc_by(0);
         }
         registry.register("refusals", "Refused connections and requests", refusals.clone());
-        Self::counting_in(auth, refusals)
-    }
 
-    /// Creates the audit of another event loop, which counts in the same metric.
-    pub(crate) fn another(&self) -> Self {
-        Self::counting_in(self.auth, self.refusals.clone())
-    }
-
-    fn counting_in(auth: Auth, refusals: RefusalCounts) -> Self {
         let lines = LeakyBuckets::new(Duration::from_secs(1) / LINES_PER_S * (LINES_PER_S - 1));
         let throttled_lines = LeakyBuckets::new(Duration::ZERO);
         Self {

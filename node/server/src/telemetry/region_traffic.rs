@@ -10,7 +10,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 
-/// The counters of all event loops. Clones share them.
+/// The counters of all links. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RegionTraffic(Arc<Mutex<BTreeMap<String, Counter>>>);
 

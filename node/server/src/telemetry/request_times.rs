@@ -66,6 +66,11 @@ struct Request {
 }
 
 impl Meter {
+    /// Returns how many requests of clients wait for their responses.
+    pub(crate) fn in_flight_count(&self) -> usize {
+        self.in_flight.len()
+    }
+
     pub(crate) fn new(times: RequestTimes) -> Self {
         Self { times, used: BTreeMap::new(), in_flight: Table::default() }
     }

@@ -26,21 +26,16 @@ pub(crate) struct ExportArgs {
     keyspace: String,
 }
 
-/// Exports from all stores. The first of `disks` has the names of the keyspaces.
 pub(super) fn run(
     args: &ExportArgs,
-    disks: &[DirectoryDisk],
+    disk: &DirectoryDisk,
     out: &mut Output,
     refused: impl Fn(OpenError) -> Failure,
 ) -> Result<(), Failure> {
-    // redb commits when it closes a file, and can abort on a damaged one. So the stores stay open.
-    let mut stores = Vec::new();
-    for disk in disks {
-        stores.push(ManuallyDrop::new(StoppedStore::open(disk).map_err(&refused)?));
-    }
-    let Some(home) = stores.first() else { return Ok(()) };
+    // redb commits when it closes a file, and can abort on a damaged one. So the store stays open.
+    let store = ManuallyDrop::new(StoppedStore::open(disk).map_err(&refused)?);
     let state =
-        MetadataState::from_blobs(&home.blobs).map_err(|error| Failure::new(DAMAGED, error))?;
+        MetadataState::from_blobs(&store.blobs).map_err(|error| Failure::new(DAMAGED, error))?;
     let Some(info) = state.keyspace_by_name(&KeyspaceName::new(args.keyspace.as_str())?) else {
         let names: Vec<String> =
             state.keyspaces().values().map(|info| info.name.to_string()).collect();
@@ -49,16 +44,13 @@ pub(super) fn run(
         return Err(unknown.hint(format!("their keyspaces are [{}]", names.join(", "))));
     };
 
-    let mut is_whole = true;
-    for store in &stores {
-        let mut printed = Ok(());
-        let exported = store.export(info.id, &mut |place, object| {
-            printed = print(&place, &object, info.spec.conflict(), out);
-            if printed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        printed?;
-        is_whole &= exported.map_err(&refused)?;
-    }
+    let mut printed = Ok(());
+    let exported = store.export(info.id, &mut |place, object| {
+        printed = print(&place, &object, info.spec.conflict(), out);
+        if printed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    printed?;
+    let is_whole = exported.map_err(&refused)?;
     if is_whole {
         return Ok(());
     }

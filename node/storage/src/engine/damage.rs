@@ -2,8 +2,8 @@
 //! would abort.
 //!
 //! Shape: an empty *marker* `NAME.check` beside a rows file makes every opening check all its
-//! pages, until a check passes. A node that starts with an unusable store opens none
-//! (`closed_stores`), and only asks whether others have its data.
+//! pages, until a check passes. A node that starts with an unusable store leaves it closed
+//! (`closed_store`), and only asks whether others have its data.
 //! Source: docs/design/storage.md#damaged-stores.
 //! Invariant: a marker never condemns a file, and a killed process leaves none.
 
@@ -12,12 +12,10 @@ use std::cell::Cell;
 use redb::StorageBackend;
 use shoal_protocol::id::Lsn;
 
-use super::cells::path_of;
 use super::meta::MetaContent;
-use super::open::{exists, in_file, open_meta};
+use super::open::{in_file, open_meta};
 use super::rows::{file_name, file_number};
 use super::{Disk, Doubt, META_FILE, OpenError, OpenOptions};
-use crate::cell::CellId;
 use crate::effect::{DiskSpace, Recovered, StoreFailure};
 use crate::memtable::Memtable;
 use crate::progress::RowsAt;
@@ -44,47 +42,31 @@ pub fn give_up(disk: &impl Disk, error: &OpenError) -> Option<StoreFailure> {
     Some(StoreFailure::Unusable { file: file.clone(), reason: reason.clone() })
 }
 
-/// Reads the meta files of all stores, after that of `cell` has refused to open with `error`. All
-/// must be closed. The host creates its node from the result, reports each failure at once, and
-/// performs no effect of any store.
+/// Reads the meta file of a store that has refused to open with `error`. The host creates its node
+/// from the result, reports the failure at once, and performs no effect of the store.
 ///
 /// # Errors
-/// `error`, unless it shows damage and all meta files exist; or that of an unreadable meta file.
-pub fn closed_stores<D: Disk>(
-    stores: &[(D, OpenOptions)],
-    cell: CellId,
+/// `error`, unless it shows damage and the meta file exists; or that of an unreadable meta file.
+pub fn closed_store<D: Disk>(
+    disk: &D,
+    options: &OpenOptions,
     error: OpenError,
-) -> Result<Vec<(Recovered, StoreFailure)>, OpenError> {
-    let Some(unusable) = give_up(&stores[usize::from(cell.0)].0, &error) else { return Err(error) };
-    let mut closed = Vec::new();
-    for (disk, options) in stores {
-        if !exists(disk, META_FILE)? {
-            return Err(error);
-        }
-        let meta = open_meta(disk, options.cache_bytes)?;
-        let MetaContent { identity, leases, blobs, .. } = in_file(META_FILE, || meta.read())?;
-        let recovered = Recovered {
-            created: false,
-            cluster: identity.cluster,
-            leases,
-            memtable: Memtable::default(),
-            free_space: DiskSpace::Enough,
-            // With less, the node would take its rows for an old copy.
-            rows: RowsAt {
-                replay_from: Lsn(leases.lsns_end.saturating_sub(1)),
-                ..RowsAt::default()
-            },
-            blobs,
-            damaged_records: 0,
-        };
-        let failure = if options.place.cell == cell {
-            unusable.clone()
-        } else {
-            StoreFailure::Io { reason: "another store of the node is damaged".into() }
-        };
-        closed.push((recovered, failure));
-    }
-    Ok(closed)
+) -> Result<(Recovered, StoreFailure), OpenError> {
+    let Some(failure) = give_up(disk, &error) else { return Err(error) };
+    let meta = open_meta(disk, options.cache_bytes)?;
+    let MetaContent { identity, leases, blobs, .. } = in_file(META_FILE, || meta.read())?;
+    let recovered = Recovered {
+        created: false,
+        cluster: identity.cluster,
+        leases,
+        memtable: Memtable::default(),
+        free_space: DiskSpace::Enough,
+        // With less, the node would take its rows for an old copy.
+        rows: RowsAt { replay_from: Lsn(leases.lsns_end.saturating_sub(1)), ..RowsAt::default() },
+        blobs,
+        damaged_records: 0,
+    };
+    Ok((recovered, failure))
 }
 
 /// Returns whether a panic of this thread would now be caught, and returned as an error of the
@@ -100,9 +82,7 @@ pub fn is_guarded() -> bool {
 pub fn note_panic() -> Option<Abort> {
     let is_second = HAS_PANICKED.get()?;
     HAS_PANICKED.set(Some(true));
-    is_second.then(|| Abort {
-        file: LAST_FILE.get().map(|(cell, number)| path_of(cell, &file_name(number))),
-    })
+    is_second.then(|| Abort { file: LAST_FILE.get().map(file_name) })
 }
 
 /// Returns the name of the marker of a rows file.
@@ -129,8 +109,8 @@ pub(super) fn doubt_marked(disk: &impl Disk) -> Result<Vec<String>, OpenError> {
 thread_local! {
     /// Whether the innermost call of `guarded` has had a panic; `None` outside of it.
     pub(super) static HAS_PANICKED: Cell<Option<bool>> = const { Cell::new(None) };
-    /// The store and the number of the rows file that this thread has used last.
-    pub(super) static LAST_FILE: Cell<Option<(CellId, u64)>> = const { Cell::new(None) };
+    /// The number of the rows file that this thread has used last.
+    pub(super) static LAST_FILE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 const MARKER_SUFFIX: &str = ".check";
@@ -142,8 +122,8 @@ mod tests {
 
     #[test]
     fn only_a_second_panic_within_one_call_of_redb_is_an_abort() {
-        LAST_FILE.set(Some((CellId(2), 0)));
-        let abort = Abort { file: Some("cell-2/rows.redb".into()) };
+        LAST_FILE.set(Some(0));
+        let abort = Abort { file: Some("rows.redb".into()) };
         assert_eq!(guarded(|| Ok([note_panic(), note_panic()])), Ok([None, Some(abort)]));
         assert_eq!(guarded(|| Ok([guarded(|| Ok(note_panic()))?, note_panic()])), Ok([None, None]));
         assert_eq!([note_panic(), note_panic()], [None, None]);

@@ -5,8 +5,7 @@
 //! At `None` the file `ballast` is cut to a quarter, because a copy-on-write tree needs space even
 //! to delete (docs/design/storage.md#full-disks). The rest goes when the store is opened on a full
 //! disk, because the WAL then needs a new segment. The free space grows again a quarter above each
-//! bound, and the ballast is then filled again. The ballasts of a node's stores add up to an eighth
-//! of the reserve.
+//! bound, and the ballast is then filled again. A whole ballast is an eighth of the reserve.
 //! `Scarce` also counts the space that the unflushed records will take in the rows.
 //! The space of removed rows counts as free while the filesystem has a quarter of the reserve, for
 //! the WAL.
@@ -20,14 +19,12 @@ use redb::StorageBackend;
 use shoal_protocol::id::Lsn;
 
 use super::Disk;
-use crate::cell::CellPlace;
 use crate::effect::DiskSpace;
 
 /// Watches the disk of one store.
 #[derive(Debug)]
 pub(super) struct FreeSpaceMonitor {
     reserve_bytes: u64,
-    place: CellPlace,
     free_space: DiskSpace,
     /// The present length of the ballast.
     ballast_bytes: u64,
@@ -74,16 +71,11 @@ impl Reuse {
 
 impl FreeSpaceMonitor {
     /// Checks the free space for the first time, before any file is opened.
-    pub(super) fn begin<D: Disk>(
-        disk: &D,
-        reserve_bytes: u64,
-        place: CellPlace,
-    ) -> io::Result<Self> {
+    pub(super) fn begin<D: Disk>(disk: &D, reserve_bytes: u64) -> io::Result<Self> {
         let ballast_bytes =
             if disk.exists(BALLAST_FILE)? { disk.open(BALLAST_FILE)?.len()? } else { 0 };
         let mut watch = Self {
             reserve_bytes,
-            place,
             free_space: DiskSpace::Enough,
             ballast_bytes,
             unflushed: VecDeque::new(),
@@ -160,7 +152,7 @@ impl FreeSpaceMonitor {
     }
 
     fn keep_ballast<D: Disk>(&mut self, disk: &D, free: u64) -> io::Result<()> {
-        let whole = self.reserve_bytes / 8 / u64::from(self.place.count);
+        let whole = self.reserve_bytes / 8;
         if self.free_space == DiskSpace::None && self.ballast_bytes > whole / 4 {
             self.ballast_bytes = whole / 4;
             // A copy-on-write filesystem can be too full to shorten a file.

@@ -1,5 +1,5 @@
-//! The snapshots that are held for cuts, and the reads of anti-entropy on them. The I/O threads of
-//! an engine share them.
+//! The snapshots that are held for cuts, and the reads of anti-entropy on them. The storage threads
+//! of an engine share them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

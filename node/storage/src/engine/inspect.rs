@@ -21,7 +21,6 @@ use super::open::{
 pub use super::rows::packed;
 use super::rows::{RowsFiles, Snapshots};
 use super::wal::{self, Damage, SegmentInfo};
-use crate::cell::CellPlace;
 use crate::effect::{ScanId, ScanRequest};
 use crate::hint::{HintKey, is_hint_partition, keyspace_of};
 use crate::key::{Extent, RowKey, RowRange, successor};
@@ -49,8 +48,6 @@ pub struct IdentityReport {
     pub store_id: u64,
     pub node: NodeId,
     pub cluster: Option<ClusterId>,
-    /// Number of this store among those of the node.
-    pub place: CellPlace,
     /// Incarnation and end of the lsns.
     pub leases: StoreLeases,
 }
@@ -135,12 +132,11 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
 
     fn open_checked(disk: &'a D, doubt: Doubt) -> Result<Self, OpenError> {
         let (meta, MetaContent { identity, leases, files, blobs, .. }) = read_meta(disk)?;
-        let super::meta::StoreIdentity { format, store_id, node, cluster, place } = identity;
+        let super::meta::StoreIdentity { format, store_id, node, cluster } = identity;
         // Only the size of the cache matters, because no row is written.
         let options = OpenOptions {
             node,
             cluster,
-            place,
             incarnation: leases.incarnation,
             cache_bytes: CACHE_BYTES,
             wal: wal::WalOptions::default(),
@@ -158,7 +154,7 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             disk,
             rows,
             at,
-            identity: IdentityReport { format, store_id, node, cluster, place, leases },
+            identity: IdentityReport { format, store_id, node, cluster, leases },
             blobs,
         })
     }
@@ -330,14 +326,6 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         }
         Ok(found)
     }
-}
-
-/// Returns the number of a store among those of its node. It opens no rows file.
-///
-/// # Errors
-/// As for `StoppedStore::open`.
-pub fn cell_place(disk: &impl Disk) -> Result<CellPlace, OpenError> {
-    Ok(read_meta(disk)?.1.identity.place)
 }
 
 fn read_meta(disk: &impl Disk) -> Result<(Meta, MetaContent), OpenError> {

@@ -1,7 +1,7 @@
 //! The meta file: the store's identity, its leases, and named blobs such as the cluster metadata.
 //!
 //! Shape: one table, name -> sealed value. `identity` = format (4), store id (8), node (8), cluster
-//! (8, 0 = not known yet), the store's number on its node (1) and the number of stores (1);
+//! (8, 0 = not known yet);
 //! `leases` = incarnation (8), lsns end (8); `wal` = an epoch that the write-ahead log has reached
 //! (8); `blob/NAME` = bytes; `files` = the rows files (`FileList`). Big-endian.
 //! Invariant: commits have two phases. If the last commit here were lost, an lsn could be used
@@ -14,7 +14,6 @@ use bytes::Bytes;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use shoal_protocol::id::{Actor, ClusterId, NodeId};
 
-use crate::cell::{CellId, CellPlace};
 use crate::effect::StoreFailure;
 use crate::lease::StoreLeases;
 use crate::row::{SealedKind, seal, unseal};
@@ -36,8 +35,6 @@ pub(super) struct StoreIdentity {
     pub(super) store_id: u64,
     pub(super) node: NodeId,
     pub(super) cluster: Option<ClusterId>,
-    /// Number of this store among those of the node.
-    pub(super) place: CellPlace,
 }
 
 /// The content of the meta file.
@@ -157,7 +154,6 @@ fn encode_identity(identity: StoreIdentity) -> Vec<u8> {
     for number in [identity.store_id, identity.node.0, cluster] {
         body.extend_from_slice(&number.to_be_bytes());
     }
-    body.extend_from_slice(&[identity.place.cell.0, identity.place.count]);
     body
 }
 
@@ -166,19 +162,11 @@ fn decode_identity(body: &[u8]) -> Option<StoreIdentity> {
     let (format, rest) = body.split_first_chunk::<4>()?;
     let format = u32::from_be_bytes(*format);
     if format != super::open::FORMAT {
-        return Some(StoreIdentity {
-            format,
-            store_id: 0,
-            node: NodeId(0),
-            cluster: None,
-            place: CellPlace::ALONE,
-        });
+        return Some(StoreIdentity { format, store_id: 0, node: NodeId(0), cluster: None });
     }
-    let (rest, &[cell, count]) = rest.split_last_chunk::<2>()?;
-    let place = CellPlace { cell: CellId(cell), count };
     let [store_id, node, cluster] = numbers(rest)?;
     let cluster = (cluster != 0).then_some(ClusterId(cluster));
-    (cell < count).then_some(StoreIdentity { format, store_id, node: NodeId(node), cluster, place })
+    Some(StoreIdentity { format, store_id, node: NodeId(node), cluster })
 }
 
 fn encode_leases(leases: StoreLeases) -> Vec<u8> {

@@ -3,8 +3,7 @@
 //! Shape: free space -> meta (identity, leases, blobs) -> rows -> replay of the WAL. Both databases
 //! are created under a temporary name, filled, closed and renamed, rows first: a store exists once
 //! `meta.redb` exists. (redb cannot open a file after an interrupted creation.) The WAL creates its
-//! own files. Of a node's stores, only the home store is created here; `cells` creates the others
-//! before it.
+//! own files.
 //! Invariant: a data directory that belongs to another node is refused and keeps its content. One
 //! of another format keeps every byte, because the host calls `check_format` first.
 
@@ -16,7 +15,6 @@ use redb::{Database, DatabaseError, StorageBackend, StorageError};
 use shoal_protocol::id::{Actor, ClusterId, Lsn, NodeId};
 use shoal_protocol::object::Object;
 
-use crate::cell::CellPlace;
 use crate::effect::{Recovered, StoreFailure, WalRecord};
 use crate::lease::StoreLeases;
 use crate::memtable::{Delta, Memtable};
@@ -27,14 +25,14 @@ use super::disk::Disk;
 use super::doubts::WatchedFile;
 use super::free_space::FreeSpaceMonitor;
 use super::held::HeldSnapshots;
-use super::io_threads::{ReadThread, RowsThread, WalThread, WalWork};
 use super::meta::{Meta, MetaContent, StoreIdentity};
 use super::rows::{self, Marks, RowsFiles};
+use super::threads::{ReadThread, RowsThread, WalThread, WalWork};
 use super::wal::{Damage, Damaged, Wal, WalOptions};
-use super::{Engine, damage, guarded};
+use super::{Engine, damage, guarded, set_aside};
 
 /// Format version of the data directory that this version reads and writes.
-pub(super) const FORMAT: u32 = 11;
+pub(super) const FORMAT: u32 = 12;
 
 /// The `OpenOptions::feed_bytes_min` of a node: about 15,000 changes.
 pub const FEED_BYTES_MIN: u64 = 1 << 20;
@@ -44,8 +42,6 @@ pub struct OpenOptions {
     pub node: NodeId,
     /// The node's cluster, if known. A store without a cluster is assigned to it.
     pub cluster: Option<ClusterId>,
-    /// Number of this store, and how many stores the node has.
-    pub place: CellPlace,
     /// A new random incarnation, used if the store is created now.
     pub incarnation: Actor,
     /// Size of redb's page caches, for all rows files and their copies together.
@@ -111,12 +107,6 @@ pub enum OpenError {
         "the data directory belongs to cluster {found}, not {expected}; check --data-dir and --cluster"
     )]
     OtherCluster { found: ClusterId, expected: ClusterId },
-    /// The data directory has another number of stores, or this is another one of them. The number
-    /// is fixed when the directory is created: start with that number, or omit it.
-    #[error(
-        "this is store {found}, not {expected}; the number of stores is fixed when the data directory is created"
-    )]
-    OtherCells { found: CellPlace, expected: CellPlace },
     /// Another version of Shoal wrote the directory. A backup carries its data over.
     #[error(
         "the data directory has format {found}, and this version reads only format {FORMAT}; nothing was changed. \
@@ -168,22 +158,17 @@ impl<D: Disk> Engine<D> {
         Self::open(disk, options)
     }
 
-    /// Opens the store on `disk`. Creates a home store if there is none.
+    /// Opens the store on `disk`. Creates it if there is none, or if its files must be set aside.
     ///
     /// # Errors
     /// See `OpenError`.
     pub fn open(disk: &D, options: &OpenOptions) -> Result<(Self, Recovered), OpenError> {
-        let free_space = FreeSpaceMonitor::begin(disk, options.reserve_bytes, options.place);
+        set_aside::finish(disk).map_err(|error| OpenError::Disk(error.into()))?;
+        let free_space = FreeSpaceMonitor::begin(disk, options.reserve_bytes);
         let free_space = free_space.map_err(|error| OpenError::Disk(error.into()))?;
         clear_temporary(disk)?;
 
         let created = !exists(disk, META_FILE)?;
-        if created && !options.place.cell.is_home() {
-            return Err(damaged(
-                META_FILE,
-                "the file is missing, although this store was created before the node's home store",
-            ));
-        }
         if created {
             clear_unfinished(disk, options)?;
             make(disk, options)?;
@@ -270,26 +255,26 @@ pub fn check_format(meta_file: &[u8]) -> Result<(), OpenError> {
 }
 
 /// Creates the files of an empty store.
-pub(super) fn make<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
+fn make<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
     let store_id = options.incarnation.0;
     create(disk, options, ROWS_FILE, |database| rows::begin(&database, store_id))?;
     create(disk, options, META_FILE, |database| begin_meta(database, store_id, options))
 }
 
-pub(super) fn clear_temporary<D: Disk>(disk: &D) -> Result<(), OpenError> {
+fn clear_temporary<D: Disk>(disk: &D) -> Result<(), OpenError> {
     [ROWS_NEW_FILE, META_NEW_FILE, COPY_FILE]
         .iter()
         .try_for_each(|name| remove_if_there(disk, name))
 }
 
 /// Removes the rows file of an interrupted creation.
-pub(super) fn clear_unfinished<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
+fn clear_unfinished<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
     check_unused(disk, options)?;
     remove_if_there(disk, ROWS_FILE)
 }
 
 /// Checks that the store here, if any, was never used.
-pub(super) fn check_unused<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
+fn check_unused<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
     let names = disk.list().map_err(|error| OpenError::Disk(error.into()))?;
     let mut is_used = names.iter().any(|name| rows::file_number(name) > Some(0));
     if exists(disk, ROWS_FILE)? {
@@ -355,8 +340,8 @@ fn begin_meta(
     store_id: u64,
     options: &OpenOptions,
 ) -> Result<(), StoreFailure> {
-    let OpenOptions { node, cluster, place, .. } = *options;
-    let identity = StoreIdentity { format: FORMAT, store_id, node, cluster, place };
+    let OpenOptions { node, cluster, .. } = *options;
+    let identity = StoreIdentity { format: FORMAT, store_id, node, cluster };
     let leases = StoreLeases { incarnation: options.incarnation, lsns_end: 0 };
     Meta::new(database).begin(identity, leases)
 }
@@ -371,9 +356,6 @@ fn check_identity(
     }
     if identity.node != options.node {
         return Err(OpenError::OtherNode { found: identity.node, expected: options.node });
-    }
-    if identity.place != options.place {
-        return Err(OpenError::OtherCells { found: identity.place, expected: options.place });
     }
     match (identity.cluster, options.cluster) {
         (Some(found), Some(expected)) if found != expected => {
@@ -535,20 +517,13 @@ mod tests {
     fn another_format_is_refused() {
         let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
         let meta = Meta::new(database);
-        let place = CellPlace::ALONE;
-        let identity = StoreIdentity {
-            format: FORMAT + 1,
-            store_id: 1,
-            node: NodeId(1),
-            cluster: None,
-            place,
-        };
+        let identity =
+            StoreIdentity { format: FORMAT + 1, store_id: 1, node: NodeId(1), cluster: None };
         meta.begin(identity, StoreLeases { incarnation: Actor(1), lsns_end: 0 }).unwrap();
         let identity = meta.read().unwrap().identity;
         let options = OpenOptions {
             node: NodeId(1),
             cluster: None,
-            place,
             incarnation: Actor(1),
             cache_bytes: 0,
             wal: WalOptions::default(),

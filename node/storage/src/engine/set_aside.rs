@@ -1,43 +1,36 @@
-//! Sets the files of a stopped node's stores aside, so that it starts empty.
+//! Sets the files of a stopped node's store aside, so that it starts empty.
 //!
-//! Shape: the files of each store move into a directory `set-aside-N` within the store's own, which
-//! may be a mount point. There they are a store again, for `inspect`. `begin` only creates the
-//! marker `set-aside-N.pending` in the home store. `cells::prepare` then moves the files and
-//! removes the marker, before it opens anything.
+//! Shape: the files move into a directory `set-aside-N` within the data directory, which may be a
+//! mount point. There they are a store again, for `inspect`. `begin` only creates the marker
+//! `set-aside-N.pending`. `Engine::open` then moves the files and removes the marker, before it
+//! opens anything.
 //! Source: docs/design/tombstone-gc.md#outdated-directories, docs/design/storage.md#damaged-stores.
-//! Invariants: after a crash, either all stores are set aside or none. No file of a store is
+//! Invariants: after a crash, either all files are set aside or none. No file of a store is
 //! deleted or replaced.
 
 use std::io;
 
 use redb::StorageBackend;
 
-use super::cells::directory_name;
 use super::disk::Disk;
 use super::open::{META_FILE, OpenError, WAL_FILES};
-use crate::cell::{CELLS_COUNT_MAX, CellId};
 
-/// Decides durably that the next start sets all stores aside. `reserve_bytes` is the space that
-/// must stay free beside a second copy; `None` if the stores will stay empty.
+/// Decides durably that the next start sets the store aside. `reserve_bytes` is the space that
+/// must stay free beside a second copy; `None` if the store will stay empty.
 ///
 /// # Errors
 /// `NoRoom` and `SetAsideTooOften` change nothing. After `Disk`, the decision may be durable.
-pub fn begin<D: Disk>(home: &D, reserve_bytes: Option<u64>) -> Result<(), OpenError> {
+pub fn begin<D: Disk>(disk: &D, reserve_bytes: Option<u64>) -> Result<(), OpenError> {
     let failed = |error: io::Error| OpenError::Disk(error.into());
-    let stores = stores(home).map_err(failed)?;
-    let mut taken = Vec::new();
+    let taken = numbers(disk).map_err(failed)?;
     let mut needed_bytes = 0;
-    for store in &stores {
-        taken.extend(numbers(store).map_err(failed)?);
-        for file in files(store).map_err(failed)? {
-            needed_bytes += store.allocated_bytes(&file).map_err(failed)?;
-        }
+    for file in files(disk).map_err(failed)? {
+        needed_bytes += disk.allocated_bytes(&file).map_err(failed)?;
     }
 
     if let Some(reserve_bytes) = reserve_bytes {
         // Some systems do not report their free space.
-        let free_bytes =
-            stores.iter().filter_map(|store| store.free_bytes().ok()).min().unwrap_or(u64::MAX);
+        let free_bytes = disk.free_bytes().unwrap_or(u64::MAX);
         let free_bytes = free_bytes.saturating_sub(reserve_bytes);
         if free_bytes < needed_bytes {
             return Err(OpenError::NoRoom { needed_bytes, free_bytes });
@@ -48,19 +41,19 @@ pub fn begin<D: Disk>(home: &D, reserve_bytes: Option<u64>) -> Result<(), OpenEr
         .find(|number| !taken.contains(number))
         .ok_or(OpenError::SetAsideTooOften)?;
     // Only a rename makes a new name durable.
-    home.open(NEW_MARKER).and_then(|file| file.sync_data()).map_err(failed)?;
-    home.rename(NEW_MARKER, &marker(number)).map_err(failed)
+    disk.open(NEW_MARKER).and_then(|file| file.sync_data()).map_err(failed)?;
+    disk.rename(NEW_MARKER, &marker(number)).map_err(failed)
 }
 
 /// Does the same as `begin` for damaged files, unless their disk keeps damaging them.
 ///
 /// # Errors
 /// `RecurringDamage`, which changes nothing, and those of `begin`.
-pub fn begin_after_damage<D: Disk>(home: &D, reserve_bytes: Option<u64>) -> Result<(), OpenError> {
-    if numbers(home).map_err(|error| OpenError::Disk(error.into()))?.len() >= REFILLS_MAX {
+pub fn begin_after_damage<D: Disk>(disk: &D, reserve_bytes: Option<u64>) -> Result<(), OpenError> {
+    if numbers(disk).map_err(|error| OpenError::Disk(error.into()))?.len() >= REFILLS_MAX {
         return Err(OpenError::RecurringDamage);
     }
-    begin(home, reserve_bytes)
+    begin(disk, reserve_bytes)
 }
 
 /// Returns the numbers under which files of a store are set aside.
@@ -77,46 +70,31 @@ pub fn numbers(store: &impl Disk) -> io::Result<Vec<u8>> {
     Ok(numbers)
 }
 
-/// Returns the name of a directory within that of its store.
+/// Returns the name of a directory within the data directory.
 #[must_use]
 pub fn name(number: u8) -> String {
     format!("set-aside-{number}")
 }
 
-/// Moves the files if `begin` has decided that. Returns how many stores have files that are set
-/// aside, if any.
+/// Moves the files if `begin` has decided that.
 ///
 /// # Errors
 /// The disk failed. The next call continues.
-pub fn finish<D: Disk>(home: &D) -> io::Result<Option<u8>> {
-    let names = home.list()?;
+pub fn finish<D: Disk>(disk: &D) -> io::Result<()> {
+    let names = disk.list()?;
     if let Some(number) = (1..=NUMBER_MAX).find(|number| names.contains(&marker(*number))) {
-        for store in stores(home)? {
-            move_store(&store, &name(number))?;
-        }
-        home.remove(&marker(number))?;
+        move_store(disk, &name(number))?;
+        disk.remove(&marker(number))?;
         tracing::warn!(
             directory = name(number),
-            "the files of all stores were set aside; `shoal store export` reads them"
+            "the files of the store were set aside; `shoal store export` reads them"
         );
     }
 
-    let Some(number) = numbers(home)?.pop() else { return Ok(None) };
-    let mut count = 1;
-    while count < CELLS_COUNT_MAX
-        && home.exists(&format!(
-            "{}/{}/{META_FILE}",
-            directory_name(CellId(count)),
-            name(number)
-        ))?
-    {
-        count += 1;
-    }
-    Ok(Some(count))
+    Ok(())
 }
 
-/// Moves the files of one store. The meta file goes last, so that `stores` finds an unfinished
-/// move.
+/// Moves the files. The meta file goes last, so that `numbers` counts only complete moves.
 fn move_store(store: &impl Disk, to: &str) -> io::Result<()> {
     store.directory(to)?;
     let mut files = files(store)?;
@@ -125,17 +103,6 @@ fn move_store(store: &impl Disk, to: &str) -> io::Result<()> {
         store.rename(&file, &format!("{to}/{file}"))?;
     }
     Ok(())
-}
-
-/// Returns the directories of the home store, and of the other stores that have a meta file.
-fn stores<D: Disk>(home: &D) -> io::Result<Vec<D>> {
-    let mut stores = vec![home.clone()];
-    for name in (1..CELLS_COUNT_MAX).map(CellId).map(directory_name) {
-        if home.exists(&format!("{name}/{META_FILE}"))? {
-            stores.push(home.directory(&name)?);
-        }
-    }
-    Ok(stores)
 }
 
 /// Returns the files with a store's data. The others stay, such as the addresses of the peers.
@@ -152,7 +119,7 @@ fn marker(number: u8) -> String {
 }
 
 const NEW_MARKER: &str = "set-aside.new";
-/// Most directories of one store. Guess: more copies than a disk has room for.
+/// Most such directories. Guess: more copies than a disk has room for.
 const NUMBER_MAX: u8 = 32;
 /// Directories from which on damage needs an operator. The first one may be of an outdated copy.
 const REFILLS_MAX: usize = 2;

@@ -89,7 +89,7 @@ impl Store {
         let id = DropId(self.drops_count);
         self.drops_count += 1;
         // All other deltas of the extent are in the rows when the first step begins, because the
-        // same I/O thread flushes them before it.
+        // same storage thread flushes them before it.
         self.memtables.drop_range(&extent, through);
         self.cache.forget_extent(&extent);
 

@@ -2,9 +2,9 @@
 //! and what is purged (`gc`). They also count what is left, and list the rows that a proposer must
 //! read.
 //!
-//! Shape: a sweep is one bounded piece of work for the I/O thread that writes rows. It runs when
-//! the rows have changed, a value has expired or a lock is held, at most once a second. If work is
-//! left, the next sweep follows at once. A sweep sees only the rows, so removals, locks and
+//! Shape: a sweep is one bounded piece of work for the storage thread that writes rows. It runs
+//! when the rows have changed, a value has expired or a lock is held, at most once a second. If
+//! work is left, the next sweep follows at once. A sweep sees only the rows, so removals, locks and
 //! expiring values stay in a memtable for a few seconds at most.
 //! Source: docs/design/storage.md#sweeps.
 //! Invariant: a sweep finds its work in the rows, and needs no note of what has happened. So a
@@ -214,13 +214,11 @@ impl Store {
     }
 
     /// Begins a sweep if one is due. Values that have expired by `expired_by` lose their bytes for
-    /// good, on all replicas. So pass only a time that has certainly passed. `is_scheduled` says
-    /// that no other store of the node compacts its file.
+    /// good, on all replicas. So pass only a time that has certainly passed.
     pub fn sweep(
         &mut self,
         now: Instant,
         expired_by: Option<WallTime>,
-        is_scheduled: bool,
         out: &mut Vec<StoreEffect>,
     ) {
         self.backfill(now, out);
@@ -253,7 +251,7 @@ impl Store {
 
         // A new copy would take along the rows that are being dropped.
         let is_copying = self.sweeper.row_stats.compaction >= Compaction::Paused;
-        let is_scheduled = is_scheduled && (is_copying || self.dropping().next().is_none());
+        let may_copy = is_copying || self.dropping().next().is_none();
         let sweeper = &mut self.sweeper;
         let expired_by = expired_by.filter(|_| has_free_space);
         let doubted_time = sweeper.doubted_time;
@@ -262,7 +260,7 @@ impl Store {
             .next_expiry
             .zip(expired_by.max(doubted_time))
             .is_some_and(|(next, by)| next <= by);
-        let may_compact = is_scheduled
+        let may_compact = may_copy
             && sweeper.row_stats.compaction != Compaction::Needless
             && self.free_space < DiskSpace::Low;
         let has_work = sweeper.is_outdated || is_expiry_due || sweeper.row_stats.has_locks;

@@ -172,7 +172,7 @@ mod tests {
             store.handle(StoreDone::Synced { through, wal_end: 9 }, out, &mut Vec::new());
         }
         (0..600).find(|second| {
-            store.sweep(Instant(second * 1_000_000), None, false, out);
+            store.sweep(Instant(second * 1_000_000), None, out);
             out.iter().any(|effect| matches!(effect, StoreEffect::Rows(RowsEffect::Flush(_))))
         })
     }

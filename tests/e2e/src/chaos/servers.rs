@@ -221,10 +221,12 @@ fn command(program: &Path, directory: &TempDir) -> Command {
 /// Returns the configuration of a node: with small files, and with frequent anti-entropy.
 fn config(node: usize, addresses: &[SocketAddr]) -> String {
     let listen = addresses[node];
+    // The nodes of a cluster run with and without I/O threads.
+    let io_threads = [2, 0, 1][node % 3];
     let seeds: Vec<_> = addresses.iter().map(ToString::to_string).collect();
     format!(
         "data_dir = \"node{node}\"\nname = \"node{node}\"\nlisten = \"{listen}\"\n\
-         seeds = {seeds:?}\nexpect = {}\nsecret_file = \"secret\"\n[limits]\n\
+         seeds = {seeds:?}\nexpect = {}\nsecret_file = \"secret\"\nio_threads = {io_threads}\n[limits]\n\
          wal_segment_bytes = 1048576\ndisk_reserve_bytes = 1048576\nanti_entropy_period_ms = 2000\n",
         addresses.len(),
     )

@@ -21,7 +21,7 @@ fn spec(layout: KeyspaceLayout, conflict: Conflict) -> KeyspaceSpec {
 /// Starts three nodes with the keyspaces `app` (siblings, collections) and `cache` (lww, keys), and
 /// connects a client to all of them.
 async fn start() -> (Cluster, Client) {
-    let cluster = Cluster::start_on_processors(3, 2).await.unwrap();
+    let cluster = Cluster::start_with_io_threads(3, 2).await.unwrap();
     let client = cluster.client().await.unwrap();
     client
         .create_keyspace("app", spec(KeyspaceLayout::Collection, Conflict::Siblings))

@@ -8,14 +8,14 @@ use shoal_sim::storage::wal::{open_whole, record};
 use shoal_sim::storage::{BUDGET, DIGEST_KEY, History, LWW, check, options, random};
 use shoal_storage::engine::wal::files;
 use shoal_storage::engine::{Disk, OpenError};
-use shoal_storage::{CellId, LwwKeyspaces, Store, StoreDone, StoreEffect, StoreEvent, Visible};
+use shoal_storage::{LwwKeyspaces, Store, StoreDone, StoreEffect, StoreEvent, Visible};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// A store with an engine that runs in threads.
 struct Running {
     store: Store,
     threads: StorageThreads,
-    done: UnboundedReceiver<(CellId, Vec<StoreDone>)>,
+    done: UnboundedReceiver<Vec<StoreDone>>,
     out: Vec<StoreEffect>,
     events: Vec<StoreEvent>,
 }
@@ -42,7 +42,7 @@ impl Running {
             self.threads.add(effect);
         }
         self.threads.submit(self.store.pressure());
-        for done in self.done.blocking_recv().expect("the threads are running").1 {
+        for done in self.done.blocking_recv().expect("the threads are running") {
             self.store.handle(done, &mut self.out, &mut self.events);
         }
     }

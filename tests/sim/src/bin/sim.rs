@@ -72,9 +72,6 @@ struct Arguments {
     /// Let clients watch collections and keys.
     #[arg(long)]
     watches: bool,
-    /// Give each node several workers, as `--processors` does.
-    #[arg(long)]
-    workers: bool,
     /// Let requests belong to several tenants and take time, so that they wait in queues.
     #[arg(long)]
     tenants: bool,
@@ -165,7 +162,6 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         regions,
         transactions,
         watches,
-        workers,
         tenants,
         story,
     } = *arguments;
@@ -181,7 +177,6 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         regions,
         transactions,
         watches,
-        workers,
         tenants,
         story,
     };

@@ -29,7 +29,7 @@ use super::world::client_clock;
 /// Panics if the cluster refuses a request.
 #[must_use]
 pub fn table(allocations: fn() -> u64) -> String {
-    let mut bench = Bench::begin(allocations, 1);
+    let mut bench = Bench::begin(allocations);
     let value = |n: u64| Value::json(format!("\"{n:0>254}\""));
     let element = |n: u64| Element::Int((n % SET_ELEMENTS).cast_signed());
 
@@ -70,26 +70,6 @@ pub fn table(allocations: fn() -> u64) -> String {
     }
     out.push('\n');
     out
-}
-
-/// Returns the messages between event loops for each of some puts and gets, on nodes with so many
-/// loops and stores.
-///
-/// # Panics
-/// Panics if the cluster refuses a request.
-#[must_use]
-pub fn mail_counts(loops_count: u8) -> Vec<u64> {
-    let mut bench = Bench::begin(|| 0, loops_count);
-    let count = |n: u64| {
-        bench.sim.world.work.mail = 0;
-        if n.is_multiple_of(2) {
-            bench.write("key", n / 2, Operation::Put { value: Value::json("1") });
-        } else {
-            bench.read("key", n / 2);
-        }
-        bench.sim.world.work.mail
-    };
-    (0..KEYS).map(count).collect()
 }
 
 /// Returns the bytes of all messages between so many nodes with so many empty keyspaces: while one
@@ -147,9 +127,8 @@ struct Bench {
 }
 
 impl Bench {
-    fn begin(allocations: fn() -> u64, workers: u8) -> Self {
-        let mut sim =
-            quiet_with(3, 0, |scenario| (scenario.workers, scenario.stores) = (workers, workers));
+    fn begin(allocations: fn() -> u64) -> Self {
+        let mut sim = quiet_with(3, 0, |_| ());
         sim.world.work.allocations_count = allocations;
         let until = sim.world.now + PATIENCE;
         let is_ready = |sim: &Sim| {

@@ -44,7 +44,7 @@ pub struct Figures {
 pub struct Phase {
     pub hostile: Served,
     pub honest: Served,
-    /// The busiest processor, I/O thread or link.
+    /// The busiest processor, storage thread or link.
     pub bottleneck: String,
     /// The part of the time in which even the bottleneck was idle, although the hostile tenant
     /// always has requests.

@@ -255,9 +255,7 @@ pub(super) fn quiet_with(
     let mut scenario = Scenario {
         nodes,
         newcomers,
-        stores: 1,
         file_bytes_max: u64::MAX,
-        workers: 1,
         network: NetworkProfile { delay_us: (500, 500), ..NetworkProfile::CALM },
         storage: StorageProfile {
             budget_bytes: 4 << 20,

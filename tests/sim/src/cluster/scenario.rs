@@ -34,12 +34,8 @@ pub struct Scenario {
     pub region_steps: Vec<(Duration, RegionStep)>,
     /// Nodes that will leave.
     pub leavers: Vec<usize>,
-    /// Stores of each node.
-    pub stores: u8,
     /// The size beyond which a rows file is split.
     pub file_bytes_max: u64,
-    /// Workers of each node.
-    pub workers: u8,
     /// Clients.
     pub clients: usize,
     /// Operations that clients begin.
@@ -232,8 +228,6 @@ impl Scenario {
             handoff: HandoffLimits::default(),
             repair: RepairConfig::default(),
             tombstone_gc: GcConfig::default(),
-            stores: dice.pick(&[1, 1, 1, 2, 3]),
-            workers: 1,
             is_loaded: false,
             file_bytes_max: if seed % 5 == 2 { 4 << 10 } else { u64::MAX },
             faults,
@@ -420,11 +414,8 @@ fn limits(seed: u64, dice: &mut Dice) -> Limits {
 
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, nodes, stores, clients, steps, newcomers, leavers, .. } = self;
-        writeln!(
-            f,
-            "seed {seed}: {nodes} nodes of {stores} stores, {clients} clients, {steps} operations"
-        )?;
+        let Self { seed, nodes, clients, steps, newcomers, leavers, .. } = self;
+        writeln!(f, "seed {seed}: {nodes} nodes, {clients} clients, {steps} operations")?;
         if !self.regions.is_empty() {
             writeln!(f, "  regions {:?}, {:?}, {:?}", self.regions, self.area, self.region_steps)?;
         }

@@ -35,7 +35,6 @@ impl Options {
             let slot = seed % 101;
             self.regions = slot % 4 == 1;
             self.days = slot % 5 == 2;
-            self.workers |= slot % 11 == 3;
         }
         self.consistent |= self.transactions;
         self
@@ -76,7 +75,6 @@ impl Scenario {
             scenario.storage.budget_bytes = 8 << 10;
         }
         scenario.limits = Limits::default();
-        scenario.stores = dice.pick(&[1, 1, 1, 2]);
         scenario.steps = options.steps.unwrap_or(CALLS_COUNT);
 
         // Bursts bring further faults. A cluster that never has a majority would test nothing.

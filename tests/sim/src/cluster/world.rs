@@ -17,7 +17,6 @@ mod host;
 mod invariants;
 mod late_steps;
 mod machines;
-mod mail;
 mod network;
 mod open_calls;
 mod overheard;
@@ -41,8 +40,8 @@ use shoal_protocol::id::{LayoutId, NodeId, RequestId};
 use shoal_protocol::object::{Limits, Object};
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::{Instant, Now};
+use shoal_storage::StoreEffect;
 use shoal_storage::engine::Doubt;
-use shoal_storage::{CellId, StoreEffect};
 
 pub(crate) use self::agenda::Agenda;
 use self::exchanges::MutantExchanges;
@@ -119,9 +118,8 @@ enum Event {
     Peer(Box<Parcel>),
     Gossip { from: usize, to: usize, parcel: GossipParcel },
     Client(Box<Letter>),
-    Mail { node: usize, boot: u32, input: Box<Input> },
     Gone { node: usize, boot: u32, client: usize, session: SessionGrant },
-    Storage { node: usize, boot: u32, cell: CellId, step: StorageStep },
+    Storage { node: usize, boot: u32, step: StorageStep },
     Boot { node: usize },
     Outside(Outside),
 }
@@ -242,14 +240,13 @@ impl World {
             let is_duplicate = index >= scenario.machines();
             let config = config(scenario, scenario.name_of(index));
             let disk = SimDisk::default();
-            let doubt = vec![Doubt::Nothing; usize::from(scenario.stores)];
             world.hosts.push(Host {
                 config,
                 disk,
                 process: None,
                 boot: 0,
                 skew_ms,
-                doubt,
+                doubt: Doubt::Nothing,
                 slow_disk: 1,
                 still_until: Instant(0),
                 hushed: None,
@@ -385,7 +382,7 @@ impl World {
             Event::Tick { node, .. } | Event::Gone { node, .. } | Event::Storage { node, .. } => {
                 *node
             }
-            Event::Mail { node, .. } | Event::Iterate { node, .. } => *node,
+            Event::Iterate { node, .. } => *node,
             Event::Pulse { pair: (node, _) } | Event::Gossip { to: node, .. } => *node,
             Event::Peer(parcel) => parcel.to,
             Event::Client(letter) => letter.node,
@@ -413,17 +410,12 @@ impl World {
                 self.feed(to, Input::Gossip { from: self.hosts[from].config.node, parcel });
             }
             Event::Client(letter) => self.deliver_letter(*letter),
-            Event::Mail { node, boot, input } => {
-                if self.hosts[node].running() == Some(boot) {
-                    self.feed(node, *input);
-                }
-            }
             Event::Gone { node, boot, client, session } => {
                 self.hang_up(node, boot, client, session)
             }
-            Event::Storage { node, boot, cell, step } => {
+            Event::Storage { node, boot, step } => {
                 if self.hosts[node].running() == Some(boot) {
-                    self.storage_step(node, cell, step);
+                    self.storage_step(node, step);
                 }
             }
             Event::Boot { node } => self.boot(node),
@@ -457,7 +449,6 @@ impl World {
             return earlier.extend(effects);
         }
         for effect in effects {
-            let Some(effect) = self.mail_if_own(node, effect) else { continue };
             match effect {
                 Effect::RespondToClient { connection, request, result, reservation: _ } => {
                     self.respond_to_client(node, connection, request, result);
@@ -472,16 +463,16 @@ impl World {
                 // Simulated clients keep their own clocks.
                 Effect::TimeJumped | Effect::FetchIssuerKeys(_) => {}
                 Effect::End(ending) => self.plan_ending(node, ending),
-                Effect::Store { cell, effect } => self.store(node, cell, effect),
+                Effect::Store(effect) => self.store(node, effect),
             }
         }
     }
 
-    fn store(&mut self, node: usize, cell: CellId, effect: StoreEffect) {
-        let text = format!("{} {}", cell.0, storage::describe_effect(&effect));
+    fn store(&mut self, node: usize, effect: StoreEffect) {
+        let text = storage::describe_effect(&effect);
         self.trace_event(node, "store", text.as_bytes(), || text.clone());
         self.check_stored_inside(node, &effect);
-        self.push_storage(node, cell, effect);
+        self.push_storage(node, effect);
     }
 
     fn plan_tick(&mut self, node: usize) {

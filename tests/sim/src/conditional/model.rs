@@ -266,7 +266,6 @@ impl Model {
         });
         let applied = Applied {
             store: stores[node],
-            cell: 0,
             lsn: Lsn(0),
             known: (0..).map(id).zip(stores).collect(),
         };

@@ -13,7 +13,7 @@ use shoal_protocol::peer::{Applied, PeerRequest, PeerResponse, Refusal, StoreGen
 use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::time::{Day, Instant, Now, WallTime};
 use shoal_storage::engine::{Engine, OpenOptions};
-use shoal_storage::{CellId, Extent, IngestId, RepairEvent, RowKey, StoreBudget, StoreEffect};
+use shoal_storage::{Extent, IngestId, RepairEvent, RowKey, StoreBudget, StoreEffect};
 
 use super::{Asker, CLASS, WalkMessage, WalkSettings};
 use crate::cluster::dice::Dice;
@@ -73,7 +73,7 @@ impl Side {
             outbox: Vec::new(),
             index,
             engine,
-            server: RowServer::new(1, dice.number()),
+            server: RowServer::new(dice.number()),
             effects: out,
             ingests: BTreeMap::new(),
         }
@@ -151,7 +151,7 @@ impl Side {
                         PeerResponse::Refused(Refusal::NotSynced),
                     );
                 }
-                RepairEffect::Ingest { request_id, rows, .. } => {
+                RepairEffect::Ingest { request_id, rows } => {
                     let id = self.replica.ingest(rows).expect("the store serves");
                     self.ingests.insert(id, request_id);
                     self.take_effects(Vec::new());
@@ -236,11 +236,11 @@ impl Side {
                     };
                     self.respond(
                         to,
-                        PeerResponse::Applied(Applied { store, cell: 0, lsn, known: Vec::new() }),
+                        PeerResponse::Applied(Applied { store, lsn, known: Vec::new() }),
                     );
                 }
                 ReplicaEffect::Repair(RepairEvent::Tree { id, result }) => {
-                    if let Some(effect) = self.server.on_read(self.now, CellId::HOME, id, result) {
+                    if let Some(effect) = self.server.on_read(self.now, id, result) {
                         self.serve(effect);
                     }
                 }
@@ -258,7 +258,7 @@ impl Side {
     fn serve(&mut self, effect: ServeEffect<Asker>) {
         match effect {
             ServeEffect::Respond { to, response } => self.respond(to, response),
-            ServeEffect::Store(_, work) => {
+            ServeEffect::Store(work) => {
                 self.replica.store_mut().work_on_tree(work, &mut self.effects)
             }
         }

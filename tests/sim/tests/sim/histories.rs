@@ -21,7 +21,6 @@ const MIX: Options = Options {
     regions: false,
     transactions: false,
     watches: false,
-    workers: false,
     tenants: false,
     story: None,
 };
@@ -41,8 +40,7 @@ fn play(seeds: impl IntoIterator<Item = u64>, options: Options) -> BTreeMap<&'st
 }
 
 fn flags(options: Options) -> String {
-    let Options { mix, days, consistent, documents, regions, watches, workers, tenants, .. } =
-        options;
+    let Options { mix, days, consistent, documents, regions, watches, tenants, .. } = options;
     let names = [
         " --mix",
         " --days",
@@ -50,12 +48,10 @@ fn flags(options: Options) -> String {
         " --documents",
         " --regions",
         " --watches",
-        " --workers",
         " --tenants",
     ];
-    let flags = names
-        .into_iter()
-        .zip([mix, days, consistent, documents, regions, watches, workers, tenants]);
+    let flags =
+        names.into_iter().zip([mix, days, consistent, documents, regions, watches, tenants]);
     flags.filter_map(|(name, is_set)| is_set.then_some(name)).collect()
 }
 
@@ -115,8 +111,8 @@ fn queries_keep_their_promises_in_consistent_keyspaces() {
 }
 
 #[test]
-fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_workers() {
-    let options = Options { documents: true, days: true, workers: true, ..MIX };
+fn documents_and_queries_keep_their_promises_with_tombstone_gc() {
+    let options = Options { documents: true, days: true, ..MIX };
     cover(
         0..20,
         [1, 1, 4],
@@ -192,35 +188,12 @@ fn watchers_have_seen_the_final_state_of_every_key() {
 }
 
 #[test]
-fn nodes_with_several_workers_keep_their_promises() {
-    let several = Options { workers: true, ..MIX };
-    let kinds = [
-        (60, Options { watches: true, ..several }),
-        (75, Options { consistent: true, ..several }),
-        (90, Options { days: true, ..several }),
-    ];
-    let count = tier::count("seeds of each kind", [1, 1, 2]);
-    cover(0..40, [1, 1, 4], several, &["messages between workers"]);
-    for (first, options) in tier::sample("kinds", 1, kinds) {
-        play(first..first + count, options);
-    }
-}
-
-#[test]
 fn a_cluster_keeps_its_promises_while_the_requests_of_several_tenants_wait_in_queues() {
     let busy = Options { tenants: true, ..MIX };
     let count = tier::count("seeds of each kind", [1, 1, 2]);
     cover(0..200, [1, 1, 8], busy, &["iterations that left work waiting", "crashes"]);
-    play(200..200 + count, Options { watches: true, workers: true, ..busy });
+    play(200..200 + count, Options { watches: true, ..busy });
     play(225..225 + count, Options { consistent: true, ..busy });
-}
-
-#[test]
-fn a_get_or_put_takes_two_messages_between_any_number_of_loops() {
-    for loops_count in [2, 4, 16] {
-        let counts = shoal_sim::cluster::costs::mail_counts(loops_count);
-        assert_eq!(counts.iter().max(), Some(&2), "{loops_count} loops: {counts:?}");
-    }
 }
 
 /// In every tenth history, one session crowds a key.
@@ -371,7 +344,6 @@ const FAULTS: &[&str] = &[
     "flushes",
     "torn writes",
     "storage failures",
-    "failures of one store of several",
     "opens failed",
     "competing keyspaces",
     "drops",

@@ -3,7 +3,6 @@
 //! The tests check from the outside that no synced data is lost, the rows are the join of a prefix
 //! of the applied deltas, and damaged bytes are never returned.
 
-mod cells;
 mod compaction;
 mod compression;
 mod crash;

@@ -1,11 +1,11 @@
-//! Remembers the last ack of each store of other nodes, to recognize an outdated copy of a data
+//! Remembers the last ack of each other node, to recognize an outdated copy of a data
 //! directory.
 //!
 //! A process that claims a store must have every write that the store has ever acknowledged.
 //! If it lacks one, its directory is an outdated copy. The list of processes in the directory does
 //! not show this if the copy was made while the last process ran.
-//! Shape: the position of the last ack in the store's change feed, by the incarnation of the node's
-//! home store, the process and the number of the cell. The witness stores the positions with its
+//! Shape: the position of the last ack in the store's change feed, by the store's incarnation and
+//! the process. The witness stores the positions with its
 //! notes.
 //! Invariant: the positions of a process stay until a later process has shown that it has them.
 
@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::id::{Actor, Lsn};
-use shoal_protocol::peer::{Applied, SyncedStores};
+use shoal_protocol::peer::{Applied, SyncedStore};
 
 use super::Claim;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Acked {
+pub(super) struct Acked {
     last: BTreeMap<Sender, Lsn>,
     /// Whether a position has advanced since they were last stored.
     #[serde(skip)]
@@ -28,48 +28,35 @@ pub(crate) struct Acked {
 /// A store in the time of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Sender {
-    home: Actor,
+    store: Actor,
     process: u64,
-    cell: u8,
 }
 
 impl Sender {
     /// Returns where the claimant's directory has the end of this store and process, if it lists
     /// both.
     fn end_in<T>(&self, claim: &Claim<T>) -> Option<Lsn> {
-        if !claim.stores.contains(&self.home) {
+        if claim.store != Some(self.store) {
             return None;
         }
         let process = claim.earlier.iter().find(|process| process.boot_nonce == self.process)?;
-        process.held.get(usize::from(self.cell)).copied()
+        Some(process.held)
     }
 }
 
 impl Acked {
     /// Notes an ack of a process.
-    pub(crate) fn note(&mut self, process: u64, applied: &Applied) {
-        self.note_lsn(
-            Sender { home: applied.store.incarnation, process, cell: applied.cell },
-            applied.lsn,
-        );
+    pub(super) fn note(&mut self, process: u64, applied: &Applied) {
+        self.note_lsn(Sender { store: applied.store.incarnation, process }, applied.lsn);
     }
 
-    /// Notes the positions that a process has reported. They include the writes that it has
+    /// Notes the position that a process has reported. It includes the writes that the process has
     /// coordinated itself, whose acks no other node gets.
-    pub(super) fn note_synced(&mut self, synced: &SyncedStores) {
-        for (cell, lsn) in (0..=u8::MAX).zip(&synced.held) {
-            self.note_lsn(
-                Sender { home: synced.incarnation, process: synced.boot_nonce, cell },
-                *lsn,
-            );
-        }
-    }
-
-    /// Moves the acks of `later` here.
-    pub(super) fn take_over(&mut self, later: &mut Self) {
-        for (sender, lsn) in std::mem::take(&mut later.last) {
-            self.note_lsn(sender, lsn);
-        }
+    pub(super) fn note_synced(&mut self, synced: &SyncedStore) {
+        self.note_lsn(
+            Sender { store: synced.incarnation, process: synced.boot_nonce },
+            synced.held,
+        );
     }
 
     fn note_lsn(&mut self, sender: Sender, lsn: Lsn) {
@@ -86,14 +73,14 @@ impl Acked {
         self.last.iter().any(|(sender, lsn)| sender.end_in(claim).is_some_and(|end| *lsn > end))
     }
 
-    /// Drops the positions of the claimant's earlier processes. The note on its stores now exposes
+    /// Drops the positions of the claimant's earlier processes. The note on its store now exposes
     /// a copy from their time.
     pub(super) fn forget_earlier<T>(&mut self, claim: &Claim<T>) {
         self.last.retain(|sender, _| sender.end_in(claim).is_none());
     }
 }
 
-/// Most stores with a noted ack. Guess: four thousand nodes with sixteen stores each. Beyond that
+/// Most stores with a noted ack. Far more than a cluster has. Beyond that
 /// all notes are dropped, and other nodes may still have theirs.
 const STORES_COUNT_MAX: usize = 65_536;
 
@@ -104,21 +91,21 @@ mod tests {
 
     use super::*;
 
-    const HOME: Actor = Actor(7);
+    const STORE: Actor = Actor(7);
 
-    fn ack(cell: u8, lsn: u64) -> Applied {
-        let store = StoreGeneration { generation: 0, incarnation: HOME, refill: RefillCount(0) };
-        Applied { store, cell, lsn: Lsn(lsn), known: Vec::new() }
+    fn ack(lsn: u64) -> Applied {
+        let store = StoreGeneration { generation: 0, incarnation: STORE, refill: RefillCount(0) };
+        Applied { store, lsn: Lsn(lsn), known: Vec::new() }
     }
 
-    fn claim(process: u64, held: [u64; 2]) -> Claim<()> {
+    fn claim(process: u64, held: u64) -> Claim<()> {
         Claim {
             tag: (),
             from: NodeId(1),
-            stores: vec![HOME],
+            store: Some(STORE),
             boot_nonce: process,
             earlier: (1..process)
-                .map(|boot_nonce| EarlierProcess { boot_nonce, held: held.map(Lsn).into() })
+                .map(|boot_nonce| EarlierProcess { boot_nonce, held: Lsn(held) })
                 .collect(),
         }
     }
@@ -126,25 +113,25 @@ mod tests {
     #[test]
     fn a_process_that_lacks_an_acknowledged_write_runs_on_an_outdated_copy() {
         let mut acked = Acked::default();
-        for ack in &[ack(0, 5), ack(1, 9), ack(1, 8)] {
+        for ack in &[ack(9), ack(8)] {
             acked.note(1, ack);
         }
-        assert!(acked.is_beyond(&claim(2, [5, 8])), "its second store ends before that ack");
-        assert!(!acked.is_beyond(&claim(2, [5, 9])), "it has all");
-        assert!(!acked.is_beyond(&claim(1, [0, 0])), "its own acks may overtake its claim");
+        assert!(acked.is_beyond(&claim(2, 8)), "its store ends before that ack");
+        assert!(!acked.is_beyond(&claim(2, 9)), "it has all");
+        assert!(!acked.is_beyond(&claim(1, 0)), "its own acks may overtake its claim");
         // Process 2 continues the store, and the next claim can come from a copy made in its time.
-        acked.note(2, &ack(0, 6));
-        assert!(acked.is_beyond(&claim(3, [5, 9])));
+        acked.note(2, &ack(10));
+        assert!(acked.is_beyond(&claim(3, 9)));
     }
 
     #[test]
     fn the_writes_of_an_unconfirmed_process_hide_no_gap_before_it() {
         let mut acked = Acked::default();
-        acked.note(1, &ack(0, 9));
-        acked.note(2, &ack(0, 500));
+        acked.note(1, &ack(9));
+        acked.note(2, &ack(500));
         let verdicts = [8, 9].map(|end| {
-            let mut claim = claim(3, [500, 0]);
-            claim.earlier[0].held[0] = Lsn(end);
+            let mut claim = claim(3, 500);
+            claim.earlier[0].held = Lsn(end);
             acked.is_beyond(&claim)
         });
         assert_eq!(verdicts, [true, false]);
@@ -153,12 +140,8 @@ mod tests {
     #[test]
     fn a_copy_that_reports_its_position_before_its_claim_is_recognized() {
         let mut acked = Acked::default();
-        acked.note(1, &ack(0, 9));
-        acked.note_synced(&SyncedStores {
-            boot_nonce: 2,
-            incarnation: HOME,
-            held: vec![Lsn(5), Lsn(0)],
-        });
-        assert!(acked.is_beyond(&claim(2, [5, 0])));
+        acked.note(1, &ack(9));
+        acked.note_synced(&SyncedStore { boot_nonce: 2, incarnation: STORE, held: Lsn(5) });
+        assert!(acked.is_beyond(&claim(2, 5)));
     }
 }

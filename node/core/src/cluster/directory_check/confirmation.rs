@@ -1,7 +1,7 @@
 //! Asks other nodes to confirm this node's data directory, and counts their responses.
 //!
-//! Shape: one request covers all stores. It is repeated until it has a response, and replaced when
-//! an incarnation changes.
+//! Shape: the request is repeated until it has a response, and replaced when the incarnation
+//! changes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +11,6 @@ use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{NodeRequest, PeerResponse, Refusal};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
-use shoal_storage::{CellId, CellPlace};
 
 use super::{CheckPurpose, CheckResponse, DirectoryCheck, DirectoryView, Effect};
 use crate::rules::Rule;
@@ -19,7 +18,7 @@ use crate::rules::Rule;
 /// The request that checks this node's data directory.
 #[derive(Debug)]
 pub(super) struct Confirmation {
-    stores: SortedMap<CellId, Actor>,
+    store: Actor,
     confirmed_by: BTreeSet<NodeId>,
     in_flight: SortedMap<u64, NodeId>,
     /// When the nodes that have not responded are asked again.
@@ -36,9 +35,9 @@ impl Confirmation {
 }
 
 impl<T: Copy> DirectoryCheck<T> {
-    /// Asks all reachable nodes to confirm this node's stores, except those that were asked about
-    /// the same ones already. Only the layout's members count, but any node may know of a later
-    /// state.
+    /// Asks all reachable nodes to confirm this node's store, except those that were asked about
+    /// the same incarnation already. Only the layout's members count, but any node may know of a
+    /// later state.
     pub(super) fn confirm(
         &mut self,
         now: Instant,
@@ -48,9 +47,7 @@ impl<T: Copy> DirectoryCheck<T> {
         if view.layout.is_none() {
             return;
         }
-        let own = view.stores.all();
-        let stores: SortedMap<CellId, Actor> =
-            own.iter().map(|(cell, store)| (*cell, store.leases().incarnation)).collect();
+        let store = view.store.leases().incarnation;
         if view.is_renewing || !self.witness.is_listed {
             // When these writes are durable, the request is sent again.
             self.confirmation = None;
@@ -59,9 +56,9 @@ impl<T: Copy> DirectoryCheck<T> {
 
         let me = view.me;
         let confirmation =
-            self.confirmation.take().filter(|confirmation| confirmation.stores == stores);
+            self.confirmation.take().filter(|confirmation| confirmation.store == store);
         let mut confirmation = confirmation.unwrap_or_else(|| Confirmation {
-            stores,
+            store,
             confirmed_by: BTreeSet::from([me]),
             in_flight: SortedMap::new(),
             again_at: now,
@@ -75,10 +72,12 @@ impl<T: Copy> DirectoryCheck<T> {
                 || confirmation.in_flight.values().any(|requested| *requested == to);
             if !is_requested {
                 let number = self.next_number();
-                let stores = confirmation.stores.values().copied().collect();
                 let earlier = self.witness.notes.earlier.clone();
-                let request =
-                    NodeRequest::ConfirmDirectory { stores, boot_nonce: self.boot_nonce, earlier };
+                let request = NodeRequest::ConfirmDirectory {
+                    store: Some(store),
+                    boot_nonce: self.boot_nonce,
+                    earlier,
+                };
                 confirmation.in_flight.insert(number, to);
                 out.push(Effect::Request {
                     to,
@@ -155,41 +154,25 @@ impl<T: Copy> DirectoryCheck<T> {
         }
         if *response == PeerResponse::Refused(Refusal::Taken) {
             confirmation.is_taken = true;
-            return self.found_duplicate(view, from, out);
+            return self.found_duplicate(from, out);
         }
 
         // After any other refusal the node counts as asked, until the request is repeated.
-        if let PeerResponse::Processes { seen } = response {
-            confirmation.in_flight.remove(&number);
-            let own = self.boot_nonce;
-            let is_used = |store: &Actor| {
-                seen.iter().any(|seen| seen.store == *store && seen.boot_nonce != own)
-            };
-            let used: Vec<CellId> = confirmation
-                .stores
-                .iter()
-                .filter(|(_, store)| is_used(store))
-                .map(|(cell, _)| *cell)
-                .collect();
-            if used.is_empty() && seen.len() == confirmation.stores.len() {
-                confirmation.confirmed_by.insert(from);
-            }
-            if used.is_empty() {
-                self.count_confirmations(now, view, out);
-            } else {
-                // Other nodes know a later state of these stores: this directory is an outdated
-                // copy, or another process runs on a copy of it.
-                self.confirmation = None;
-                let count = u8::try_from(view.all_cells().len()).unwrap_or(u8::MAX);
-                let stores: Vec<String> =
-                    used.iter().map(|&cell| CellPlace { cell, count }.to_string()).collect();
-                tracing::error!(
-                    ?stores, witness = %from,
-                    "this data directory is an older copy, and lacks acknowledged writes; \
-                     resyncing from other replicas"
-                );
-                out.push(Effect::Renew(used));
-            }
+        let PeerResponse::Process { boot_nonce: Some(noted) } = *response else { return };
+        confirmation.in_flight.remove(&number);
+        if noted == self.boot_nonce {
+            confirmation.confirmed_by.insert(from);
+            self.count_confirmations(now, view, out);
+        } else {
+            // Other nodes know a later state of this store: this directory is an outdated copy, or
+            // another process runs on a copy of it.
+            self.confirmation = None;
+            tracing::error!(
+                witness = %from,
+                "this data directory is an older copy, and lacks acknowledged writes; \
+                 resyncing from other replicas"
+            );
+            out.push(Effect::Renew);
         }
     }
 

@@ -10,11 +10,10 @@
 //! not respond within a second counts as ended.
 
 use shoal_protocol::id::NodeId;
-use shoal_protocol::member::{EARLIER_MAX, STORES_COUNT_MAX};
+use shoal_protocol::member::EARLIER_MAX;
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
-use shoal_storage::CellId;
 
 use super::{
     CheckPurpose, CheckResponse, Claim, DirectoryCheck, DirectoryView, Effect, GONE_AFTER,
@@ -60,13 +59,13 @@ impl<T: Copy> DirectoryCheck<T> {
         claim: Claim<T>,
         out: &mut Vec<Effect<T>>,
     ) {
-        if claim.stores.len() > STORES_COUNT_MAX || claim.earlier.len() > EARLIER_MAX {
+        if claim.earlier.len() > EARLIER_MAX {
             return out.push(claim.refuse(Refusal::Malformed));
         }
-        if !view.stores.all()[&CellId::HOME].is_serving() {
+        if !view.store.is_serving() {
             return out.push(claim.refuse(Refusal::Storage));
         }
-        if claim.stores.is_empty() {
+        if claim.store.is_none() {
             return out.push(self.respond_to_probe(view, &claim));
         }
         self.duplicate_connections.note_claim(now, claim.from, claim.boot_nonce);
@@ -99,7 +98,7 @@ impl<T: Copy> DirectoryCheck<T> {
             self.forget_confirmation(claim.from);
             return claim.refuse(Refusal::NotSynced);
         }
-        let response = PeerResponse::Processes { seen: Vec::new() };
+        let response = PeerResponse::Process { boot_nonce: None };
         Effect::Respond { to: claim.tag, response }
     }
 
@@ -115,7 +114,7 @@ impl<T: Copy> DirectoryCheck<T> {
             return;
         }
         let Some((claim, _)) = disputed.remove(&number) else { return };
-        if matches!(response, PeerResponse::Processes { .. }) {
+        if matches!(response, PeerResponse::Process { .. }) {
             out.push(claim.refuse(Refusal::Taken));
         } else {
             self.witness.note_claim(claim, out);
@@ -131,21 +130,16 @@ impl<T: Copy> DirectoryCheck<T> {
         }
     }
 
-    /// Handles the news that another process of this node is running. These stores will lack the
-    /// writes that it takes from now on, so they get new incarnations.
-    pub(super) fn found_duplicate(
-        &mut self,
-        view: &DirectoryView<'_>,
-        witness: NodeId,
-        out: &mut Vec<Effect<T>>,
-    ) {
+    /// Handles the news that another process of this node is running. This store will lack the
+    /// writes that it takes from now on, so it gets a new incarnation.
+    pub(super) fn found_duplicate(&mut self, witness: NodeId, out: &mut Vec<Effect<T>>) {
         if !std::mem::replace(&mut self.duplicate_claims.has_own, true) {
             tracing::error!(
                 %witness,
                 "another process runs as this node; refusing requests until it ends: stop one of the two"
             );
             self.duplicate_connections.has_own = true;
-            out.push(Effect::Renew(view.all_cells()));
+            out.push(Effect::Renew);
         }
     }
 }

@@ -5,7 +5,7 @@
 //! as the first one responds and its data was confirmed. The refused process serves no requests,
 //! forms no cluster and connects to no node until `REFUSED_FOR` has passed without a refusal. So a
 //! second copy of a deployment, with empty or with copied disks, does not change the first one.
-//! (`copied_directories` covers those that get past this check and then claim the same stores.)
+//! (`copied_directories` covers those that get past this check and then claim the same store.)
 //! Source: docs/decisions/0040.
 //! Invariants: a confirmed process that is linked to a majority (`is_majority`) ignores refusals.
 //! After a node has confirmed one process, it accepts another one only if the first has given that
@@ -19,7 +19,6 @@ use shoal_protocol::member::Member;
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
-use shoal_storage::CellId;
 
 use super::confirmation::is_majority;
 use super::{CheckPurpose, CheckResponse, DirectoryCheck, DirectoryView, Effect, GONE_AFTER};
@@ -143,7 +142,7 @@ impl<T: Copy> DirectoryCheck<T> {
             .get_mut(&from)
             .filter(|inquiry| inquiry.number == number);
         if let Some(inquiry) = inquiry {
-            inquiry.stays = Some(matches!(response, PeerResponse::Processes { .. }));
+            inquiry.stays = Some(matches!(response, PeerResponse::Process { .. }));
         }
     }
 
@@ -169,7 +168,7 @@ impl<T: Copy> DirectoryCheck<T> {
         self.duplicate_connections.refused_until = Some(now + REFUSED_FOR);
     }
 
-    /// Gives up this node's stores if the cluster metadata says that their data no longer counts.
+    /// Gives up this node's store if the cluster metadata says that its data no longer counts.
     pub(super) fn check_own_store(&mut self, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
         if view.is_renewing {
             return;
@@ -180,20 +179,20 @@ impl<T: Copy> DirectoryCheck<T> {
             tracing::error!(
                 "an operator has accepted the loss of this node's data; rejoining as a new node"
             );
-            out.push(Effect::Renew(Vec::new()));
+            out.push(Effect::Renew);
         } else if view.metadata.is_superseded() {
             self.found_superseded(view, out);
         }
     }
 
     /// Handles the news that another store has taken this node's place. It belongs to a second
-    /// process, or this directory was restored from an older copy. The stores here may lack writes
-    /// that the other one has acknowledged, so all get new incarnations. If it happens again, this
+    /// process, or this directory was restored from an older copy. The store here may lack writes
+    /// that the other one has acknowledged, so it gets a new incarnation. If it happens again, this
     /// process stops serving, because two processes would replace each other for ever.
     fn found_superseded(&mut self, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
         // While the layout still names this store, the other one has not voted. So this one has all
         // votes of the node, unless the witnesses find it outdated.
-        let own = view.stores.all()[&CellId::HOME].leases().incarnation;
+        let own = view.store.leases().incarnation;
         let named = view.layout.and_then(|layout| layout.stores().get(&view.me));
         if !self.is_proven && named.is_some_and(|store| store.incarnation == own) {
             return;
@@ -204,11 +203,7 @@ impl<T: Copy> DirectoryCheck<T> {
                 "another data directory was used under this node's id; resyncing from other replicas: check \
                  that only one process runs as this node"
             );
-            out.push(if self.is_proven {
-                Effect::RenewIntact
-            } else {
-                Effect::Renew(view.all_cells())
-            });
+            out.push(if self.is_proven { Effect::RenewIntact } else { Effect::Renew });
         } else if !std::mem::replace(&mut self.duplicate_connections.has_own, true) {
             tracing::error!(
                 "another process runs as this node; refusing requests: stop the other process, then restart this one"

@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::peer::{NodeRequest, PeerResponse};
-use shoal_storage::CellId;
 
 #[derive(Debug)]
 pub(crate) enum Effect<T> {
@@ -13,13 +12,13 @@ pub(crate) enum Effect<T> {
     Request { to: NodeId, check: CheckPurpose, number: u64, within: Duration, request: NodeRequest },
     /// Respond to a claim.
     Respond { to: T, response: PeerResponse },
-    /// Write the notes to the home store. `Input::Persisted` follows.
+    /// Write the notes to the store. `Input::Persisted` follows.
     Persist(Bytes),
     /// This incarnation is confirmed, so the data directory is not an outdated copy.
     Proven,
-    /// Give the home store and the stores of these cells new incarnations.
-    Renew(Vec<CellId>),
-    /// Give all stores new incarnations, although they have everything that they ever acknowledged.
+    /// Give the store a new incarnation, because it may lack acknowledged writes.
+    Renew,
+    /// Give the store a new incarnation, although it has everything that it ever acknowledged.
     RenewIntact,
 }
 
@@ -28,7 +27,7 @@ pub(crate) enum Effect<T> {
 pub(crate) enum CheckPurpose {
     /// This node needs its data directory confirmed.
     Confirmation,
-    /// Another process of the asked node claims its stores.
+    /// Another process of the asked node claims its store.
     DuplicateClaim,
     /// Another process of the asked node wants to connect.
     DuplicateConnection,

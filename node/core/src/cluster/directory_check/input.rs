@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{EarlierProcess, PeerResponse, Refusal};
-use shoal_storage::{CellId, Store};
+use shoal_storage::Store;
 
 use super::{CheckPurpose, Effect};
 use crate::cluster::metadata::ClusterMetadata;
@@ -25,10 +25,10 @@ pub(crate) enum Input<'a, T> {
     PeerDown(NodeId),
     /// The last `Effect::Persist` is durable.
     Persisted,
-    /// The home store serves again after a failure.
-    HomeReopened,
-    /// The home store has a new incarnation, which no other node has confirmed.
-    HomeRenewed,
+    /// The store serves again after a failure.
+    StoreReopened,
+    /// The store has a new incarnation, which no other node has confirmed.
+    StoreRenewed,
     /// The durable cluster metadata has changed.
     MetadataChanged,
     /// Another node refuses this process, because it is connected to another process of this node.
@@ -37,12 +37,13 @@ pub(crate) enum Input<'a, T> {
     DuplicateSeen,
 }
 
-/// The request of a process to continue these stores.
+/// The request of a process to continue a store.
 #[derive(Debug)]
 pub(crate) struct Claim<T> {
     pub(crate) tag: T,
     pub(crate) from: NodeId,
-    pub(crate) stores: Vec<Actor>,
+    /// `None` only asks whether this process still runs.
+    pub(crate) store: Option<Actor>,
     pub(crate) boot_nonce: u64,
     /// The processes that used its data directory before.
     pub(crate) earlier: Vec<EarlierProcess>,
@@ -74,18 +75,7 @@ pub(crate) struct DirectoryView<'a> {
     pub(crate) linked: &'a BTreeMap<NodeId, u64>,
     /// Nodes that can be reached.
     pub(crate) alive: &'a BTreeSet<NodeId>,
-    pub(crate) stores: &'a dyn OwnStores,
-    /// Whether a store waits for a new incarnation to become durable.
+    pub(crate) store: &'a Store,
+    /// Whether the store waits for a new incarnation to become durable.
     pub(crate) is_renewing: bool,
-}
-
-impl DirectoryView<'_> {
-    pub(super) fn all_cells(&self) -> Vec<CellId> {
-        self.stores.all().into_keys().collect()
-    }
-}
-
-/// This node's stores. A view is made for every ack, so the trait builds their list only on demand.
-pub(crate) trait OwnStores {
-    fn all(&self) -> BTreeMap<CellId, &Store>;
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, Lsn};
 use shoal_protocol::member::EARLIER_MAX;
-use shoal_protocol::peer::{EarlierProcess, PeerResponse, ProcessSeen};
+use shoal_protocol::peer::{EarlierProcess, PeerResponse};
 use shoal_protocol::sorted::SortedMap;
 
 use super::acked::Acked;
@@ -21,7 +21,8 @@ pub(super) struct WitnessNotes {
     /// own end, because the writes of an unconfirmed process would hide a gap before it.
     pub(super) earlier: Vec<EarlierProcess>,
     boot_nonce: u64,
-    seen: SortedMap<Actor, ProcessSeen>,
+    /// The boot nonce of the last process of each store.
+    seen: SortedMap<Actor, u64>,
     pub(super) acked: Acked,
     /// Whether a process was noted since the last write began.
     pub(super) is_behind: bool,
@@ -38,7 +39,7 @@ pub struct NotesError {
 struct StoredNotes {
     earlier: Vec<EarlierProcess>,
     last: Option<u64>,
-    seen: Vec<ProcessSeen>,
+    seen: Vec<(Actor, u64)>,
     acked: Acked,
 }
 
@@ -48,7 +49,7 @@ impl WitnessNotes {
     pub(super) fn open(
         stored: Option<&[u8]>,
         boot_nonce: u64,
-        held: Vec<Lsn>,
+        held: Lsn,
     ) -> Result<Self, NotesError> {
         let damaged = |reason: String| NotesError { reason };
         let StoredNotes { mut earlier, last, seen, acked } = match stored.map(<[u8]>::split_first) {
@@ -65,14 +66,14 @@ impl WitnessNotes {
         };
         earlier.extend(last.map(|boot_nonce| EarlierProcess { boot_nonce, held }));
         earlier.drain(..earlier.len().saturating_sub(EARLIER_MAX));
-        let seen = seen.into_iter().map(|seen| (seen.store, seen)).collect();
+        let seen = seen.into_iter().collect();
         let acked = if Rule::PositionsAreStored.is_broken() { Acked::default() } else { acked };
         Ok(Self { earlier, boot_nonce, seen, acked, is_behind: true })
     }
 
     pub(super) fn bytes(&self) -> Bytes {
         let mut bytes = vec![VERSION];
-        let seen = self.seen.values().copied().collect();
+        let seen = self.seen.iter().map(|(store, process)| (*store, *process)).collect();
         let stored = StoredNotes {
             earlier: self.earlier.clone(),
             last: Some(self.boot_nonce),
@@ -87,47 +88,38 @@ impl WitnessNotes {
     /// there is no capacity.
     pub(super) fn note(
         &mut self,
-        stores: &[Actor],
+        store: Actor,
         boot_nonce: u64,
         earlier: &[EarlierProcess],
     ) -> Option<()> {
-        let new = stores.iter().filter(|store| !self.seen.contains_key(*store)).count();
-        if self.seen.len() + new > SEEN_COUNT_MAX {
-            return None;
-        }
-        for &store in stores {
-            let goes_on = |seen: &ProcessSeen| {
-                earlier.iter().any(|process| process.boot_nonce == seen.boot_nonce)
-            };
-            if self.seen.get(&store).is_none_or(goes_on) {
-                self.seen.insert(store, ProcessSeen { store, boot_nonce });
-                self.is_behind = true;
-            }
+        let continues = match self.seen.get(&store) {
+            Some(noted) => earlier.iter().any(|process| process.boot_nonce == *noted),
+            None if self.seen.len() >= SEEN_COUNT_MAX => return None,
+            None => true,
+        };
+        if continues {
+            self.seen.insert(store, boot_nonce);
+            self.is_behind = true;
         }
         Some(())
     }
 
-    /// Notes an earlier process, unless the stores have notes already.
-    pub(super) fn keep(&mut self, stores: &[Actor], boot_nonce: u64) {
-        for &store in stores {
-            self.seen.or_insert_with(store, || {
-                self.is_behind = true;
-                ProcessSeen { store, boot_nonce }
-            });
-        }
+    /// Notes an earlier process, unless the store has a note already.
+    pub(super) fn keep(&mut self, store: Actor, boot_nonce: u64) {
+        self.seen.or_insert_with(store, || {
+            self.is_behind = true;
+            boot_nonce
+        });
     }
 
-    pub(super) fn seen(&self, stores: &[Actor]) -> PeerResponse {
-        PeerResponse::Processes {
-            seen: stores.iter().filter_map(|store| self.seen.get(store)).copied().collect(),
-        }
+    pub(super) fn seen(&self, store: Actor) -> PeerResponse {
+        PeerResponse::Process { boot_nonce: self.seen.get(&store).copied() }
     }
 }
 
 /// Format version of the blob.
-const VERSION: u8 = 3;
-/// Most stores with notes, of all nodes and all times. Guess: more than a thousand nodes with
-/// sixteen stores that were replaced four times.
+const VERSION: u8 = 4;
+/// Most stores with notes, of all nodes and all times. It bounds the blob to about a megabyte.
 pub(super) const SEEN_COUNT_MAX: usize = 65_536;
 
 #[cfg(test)]
@@ -137,7 +129,7 @@ mod tests {
     fn earlier(processes: &[u64]) -> Vec<EarlierProcess> {
         processes
             .iter()
-            .map(|&boot_nonce| EarlierProcess { boot_nonce, held: vec![Lsn(boot_nonce + 1)] })
+            .map(|&boot_nonce| EarlierProcess { boot_nonce, held: Lsn(boot_nonce + 1) })
             .collect()
     }
 
@@ -152,8 +144,8 @@ mod tests {
             (10, vec![6, 7], 10),
             (7, vec![6], 10),
         ] {
-            notes.note(&[Actor(1)], process, &earlier(&listed)).unwrap();
-            assert_eq!(notes.seen[&Actor(1)].boot_nonce, noted);
+            notes.note(Actor(1), process, &earlier(&listed)).unwrap();
+            assert_eq!(notes.seen[&Actor(1)], noted);
             assert_eq!(std::mem::take(&mut notes.is_behind), process == noted);
         }
     }
@@ -162,24 +154,23 @@ mod tests {
     fn a_directory_lists_its_latest_processes_each_with_the_end_that_the_next_one_found() {
         let mut stored = None;
         for process in 0..300 {
-            stored = Some(
-                WitnessNotes::open(stored.as_deref(), process, vec![Lsn(process)]).unwrap().bytes(),
-            );
+            stored =
+                Some(WitnessNotes::open(stored.as_deref(), process, Lsn(process)).unwrap().bytes());
         }
-        let notes = WitnessNotes::open(stored.as_deref(), 300, vec![Lsn(300)]).unwrap();
+        let notes = WitnessNotes::open(stored.as_deref(), 300, Lsn(300)).unwrap();
         assert_eq!(notes.earlier, earlier(&Vec::from_iter(300 - EARLIER_MAX as u64..300)));
     }
 
     #[test]
     fn notes_survive_encoding_and_a_damaged_blob_is_refused() {
         let mut notes = WitnessNotes::default();
-        notes.note(&[Actor(9), Actor(2)], 7, &[]).unwrap();
+        notes.note(Actor(9), 7, &[]).unwrap();
         let bytes = notes.bytes();
-        let again = WitnessNotes::open(Some(&bytes), 1, Vec::new()).unwrap();
+        let again = WitnessNotes::open(Some(&bytes), 1, Lsn(0)).unwrap();
         assert_eq!(again.seen, notes.seen);
-        assert!(WitnessNotes::open(None, 1, Vec::new()).unwrap().seen.is_empty());
+        assert!(WitnessNotes::open(None, 1, Lsn(0)).unwrap().seen.is_empty());
         for damaged in [&[][..], &[9], &bytes[..bytes.len() - 1], &[&bytes[..], &[0]].concat()] {
-            WitnessNotes::open(Some(damaged), 1, Vec::new()).unwrap_err();
+            WitnessNotes::open(Some(damaged), 1, Lsn(0)).unwrap_err();
         }
     }
 
@@ -187,10 +178,10 @@ mod tests {
     fn more_stores_than_the_limit_are_not_noted() {
         let mut notes = WitnessNotes::default();
         for n in 0..SEEN_COUNT_MAX as u64 {
-            notes.note(&[Actor(n)], 7, &[]).unwrap();
+            notes.note(Actor(n), 7, &[]).unwrap();
         }
-        assert!(notes.note(&[Actor(u64::MAX)], 7, &[]).is_none());
+        assert!(notes.note(Actor(u64::MAX), 7, &[]).is_none());
         // Stores that have notes already can still be claimed.
-        notes.note(&[Actor(5)], 8, &earlier(&[7])).unwrap();
+        notes.note(Actor(5), 8, &earlier(&[7])).unwrap();
     }
 }

@@ -26,11 +26,11 @@ pub(super) struct Witness<T> {
     waiting: Vec<WaitingClaim<T>>,
 }
 
-/// A claim that is served when the notes on its stores are durable.
+/// A claim that is served when the note on its store is durable.
 #[derive(Debug)]
 struct WaitingClaim<T> {
     tag: T,
-    stores: Vec<Actor>,
+    store: Actor,
     /// Whether the pending write lacks the notes.
     needs_next_write: bool,
 }
@@ -49,12 +49,14 @@ impl<T: Copy> Witness<T> {
     /// Notes a claim that no other process disputes. The response follows when the note is
     /// durable.
     pub(super) fn note_claim(&mut self, claim: Claim<T>, out: &mut Vec<Effect<T>>) {
+        // A probe is never disputed, and so does not come here.
+        let Some(store) = claim.store else { return };
         if self.notes.acked.is_beyond(&claim) {
             // The node's earlier process has acknowledged writes that this one lacks. A note under
             // the earlier process tells the claimant that its directory is an outdated copy.
             let process = claim.earlier.last().map_or(0, |process| process.boot_nonce);
-            self.notes.keep(&claim.stores, process);
-        } else if self.notes.note(&claim.stores, claim.boot_nonce, &claim.earlier).is_some() {
+            self.notes.keep(store, process);
+        } else if self.notes.note(store, claim.boot_nonce, &claim.earlier).is_some() {
             self.notes.acked.forget_earlier(&claim);
         } else {
             tracing::error!(
@@ -65,7 +67,7 @@ impl<T: Copy> Witness<T> {
         }
         self.waiting.push(WaitingClaim {
             tag: claim.tag,
-            stores: claim.stores,
+            store,
             needs_next_write: self.notes.is_behind,
         });
         if !self.is_writing {
@@ -107,7 +109,7 @@ impl<T: Copy> Witness<T> {
         }
     }
 
-    /// Repeats the pending write after the home store was reopened, because the write may be lost.
+    /// Repeats the pending write after the store was reopened, because the write may be lost.
     pub(super) fn write_again(&mut self, out: &mut Vec<Effect<T>>) {
         if std::mem::take(&mut self.is_writing) {
             self.notes.is_behind = true;
@@ -117,11 +119,11 @@ impl<T: Copy> Witness<T> {
 
     fn respond_to_waiting(&mut self, out: &mut Vec<Effect<T>>) {
         for claim in self.waiting.extract_if(.., |claim| !claim.needs_next_write) {
-            out.push(Effect::Respond { to: claim.tag, response: self.notes.seen(&claim.stores) });
+            out.push(Effect::Respond { to: claim.tag, response: self.notes.seen(claim.store) });
         }
     }
 }
 
-/// Least time between two writes of positions. Each delays the home store's WAL by two syncs, and a
+/// Least time between two writes of positions. Each delays the WAL by two syncs, and a
 /// loss of power takes back the positions since the last one.
 const POSITIONS_PERIOD: Duration = Duration::from_secs(2);

@@ -13,7 +13,7 @@ use super::encoding::{self, StateError};
 use super::parts::{EncodedState, StateDiff};
 use super::state::MetadataState;
 
-/// A named blob of the home store.
+/// A named blob of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetadataBlob {
     pub name: &'static str,
@@ -56,7 +56,7 @@ impl MetadataCheckpoint {
 }
 
 impl MetadataState {
-    /// Reads the state from the blobs of a home store. A new store has the empty state.
+    /// Reads the state from the blobs of a store. A new store has the empty state.
     ///
     /// # Errors
     /// The blobs are damaged, of another version, or of a cluster with another number of

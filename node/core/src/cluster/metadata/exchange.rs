@@ -205,7 +205,7 @@ impl ClusterMetadata {
 }
 
 /// Most requests of one peer that wait for the disk. Each holds a state, and they keep coming while
-/// the home store has failed.
+/// the store has failed.
 const WAITING_COUNT_MAX: usize = 8;
 /// Time between two fingerprint exchanges with a peer. They only catch changes that were lost,
 /// because every change is also sent at once.

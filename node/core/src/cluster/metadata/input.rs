@@ -105,7 +105,7 @@ pub enum MetadataInput {
 /// What the node must do for its cluster metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataEffect {
-    /// Replace a blob of the home store, sync, then send `Persisted`. There is at most one
+    /// Replace a blob of the store, sync, then send `Persisted`. There is at most one
     /// `Persist` at a time.
     Persist {
         /// Repeated in `Persisted`.

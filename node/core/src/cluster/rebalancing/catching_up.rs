@@ -26,8 +26,8 @@ impl Rebalancing {
             || !view.is_renewing && view.metadata.store_generation().is_some_and(is_partial)
     }
 
-    /// Returns whether each active layout that lists this node names its home store, or the node
-    /// has caught up with it; and none of its other stores has lost anything.
+    /// Returns whether each active layout that lists this node names its store, or the node
+    /// has caught up with it; and its store has lost nothing since.
     pub(super) fn has_pulled_all(&self, view: &RebalancingView<'_>) -> bool {
         let (Some(rings), Some(store)) = (view.rings, view.metadata.store_generation()) else {
             return false;

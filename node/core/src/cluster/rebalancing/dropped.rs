@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use shoal_protocol::id::{Actor, NodeId, Partition};
 use shoal_protocol::sorted::SortedMap;
-use shoal_storage::{CellId, DropId};
+use shoal_storage::DropId;
 
 use super::{Effect, RebalancingView};
 use crate::rules::Rule;
@@ -30,10 +30,10 @@ pub(super) struct DroppedPartitions {
     partitions: BTreeSet<Partition>,
     /// Partitions that are being deleted. This node does not count as their holder, and pulls none
     /// of them.
-    dropping: SortedMap<(CellId, DropId), Partition>,
+    dropping: SortedMap<DropId, Partition>,
 }
 
-/// Asks the stores for their partitions, to find those that this node no longer owns.
+/// Asks the store for its partitions, to find those that this node no longer owns.
 pub(super) fn search(view: &RebalancingView<'_>, out: &mut Vec<Effect>) {
     if view.rings.is_some_and(|rings| rings.older().is_empty() || Rule::PastOwner.is_broken()) {
         out.push(Effect::ListPartitions);
@@ -137,15 +137,15 @@ impl DroppedPartitions {
         }
     }
 
-    /// Notes that a store has begun to delete the rows of a partition.
-    pub(super) fn began(&mut self, cell: CellId, id: DropId, partition: Partition) {
-        self.dropping.insert((cell, id), partition);
+    /// Notes that the store has begun to delete the rows of a partition.
+    pub(super) fn began(&mut self, id: DropId, partition: Partition) {
+        self.dropping.insert(id, partition);
     }
 
-    /// Notes that a store has deleted rows. Returns whether this module had asked for that; handoff
-    /// deletes rows, too.
-    pub(super) fn finished(&mut self, cell: CellId, id: DropId) -> bool {
-        self.dropping.remove(&(cell, id)).is_some()
+    /// Notes that the store has deleted rows. Returns whether this module had asked for that;
+    /// handoff deletes rows, too.
+    pub(super) fn finished(&mut self, id: DropId) -> bool {
+        self.dropping.remove(&id).is_some()
     }
 
     /// Returns whether the rows of a partition are being deleted.
@@ -159,7 +159,7 @@ impl DroppedPartitions {
     }
 
     /// Drops the pending work of a store that has failed.
-    pub(super) fn failed(&mut self, cell: CellId) {
-        self.dropping.retain(|(of, _), _| *of != cell);
+    pub(super) fn failed(&mut self) {
+        self.dropping.clear();
     }
 }

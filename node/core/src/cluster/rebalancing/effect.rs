@@ -18,7 +18,7 @@ pub(crate) enum Effect {
     WithdrawPulls,
     /// Let gossip forget a member.
     Forget(NodeId),
-    /// Ask each store for its partitions. `Input::Listed` follows for each.
+    /// Ask the store for its partitions. `Input::Listed` follows.
     ListPartitions,
     /// Let repair run anti-entropy on `Rebalancing::unsynced_leftovers` with their owners. Without
     /// any, a leaving node may stop.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_protocol::id::{NodeId, Partition};
-use shoal_storage::{CellId, DropId};
+use shoal_storage::DropId;
 
 #[derive(Debug)]
 pub(crate) enum Input {
@@ -27,18 +27,18 @@ pub(crate) enum Input {
     NotPulled { partition: Partition, from: NodeId },
     /// The node serves under other layouts now.
     LayoutsChanged,
-    /// A store has rows of these partitions.
+    /// The store has rows of these partitions.
     Listed(BTreeSet<Partition>),
     /// This node and another one have the same content of a partition.
     Equal { partition: Partition, with: NodeId },
     /// Each `Effect::NoteLoss` so far is durable.
     LossNoted,
-    /// A store has begun an `Effect::Drop`, or continues one after it was opened.
-    Dropping { cell: CellId, id: DropId, partition: Partition },
-    /// A store has deleted rows, for this module or another one.
-    Dropped { cell: CellId, id: DropId },
-    /// A store will not complete its pending work.
-    StoreFailed(CellId),
-    /// A store works again. It may have partitions that it could not list or delete.
+    /// The store has begun an `Effect::Drop`, or continues one after it was opened.
+    Dropping { id: DropId, partition: Partition },
+    /// The store has deleted rows, for this module or another one.
+    Dropped { id: DropId },
+    /// The store will not complete its pending work.
+    StoreFailed,
+    /// The store works again. It may have partitions that it could not list or delete.
     StoreReopened,
 }

@@ -15,7 +15,7 @@ use crate::rules::Rule;
 
 pub(crate) struct RebalancingView<'a> {
     pub(crate) me: NodeId,
-    /// The durable incarnation of the home store.
+    /// The durable incarnation of the store.
     pub(crate) incarnation: Actor,
     pub(crate) metadata: &'a ClusterMetadata,
     /// The rings of the active layouts; `None` until there is a layout.

@@ -380,7 +380,7 @@ fn a_collection_name_above_the_limit_is_not_remembered() {
     let place = Place { collection: vec![b'c'; 1 << 20].into(), ..place() };
     scene.start(DataRequest::Watch(watch::Watch::new(place, None)));
     assert_eq!(scene.refusal(), "limit");
-    assert!(Coordinator::hottest(&[&scene.coordinator]).is_empty());
+    assert!(scene.coordinator.hottest().is_empty());
 }
 
 #[test]

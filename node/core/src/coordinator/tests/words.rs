@@ -76,7 +76,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::Usage(_)
         | PeerResponse::Regions(_)
         | PeerResponse::Decided(_)
-        | PeerResponse::Processes { .. }
+        | PeerResponse::Process { .. }
         | PeerResponse::Members(_)
         | PeerResponse::HandoffNoted
         | PeerResponse::Report(_)

@@ -31,7 +31,7 @@ use crate::quorum::{ClusterView, OpId, validate};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SharedPollId(pub(super) u64);
 
-/// The shared polls of one event loop.
+/// The shared polls of one node.
 #[derive(Debug)]
 pub(crate) struct SharedPolls {
     polls: BTreeMap<SharedPollId, Box<SharedPoll>>,

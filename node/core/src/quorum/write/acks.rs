@@ -84,7 +84,7 @@ mod tests {
         let mut acks = WriteAcks::default();
         acks.take(
             first,
-            Applied { store: store_generation(0, 9, 0), cell: 0, lsn: Lsn(1), known: Vec::new() },
+            Applied { store: store_generation(0, 9, 0), lsn: Lsn(1), known: Vec::new() },
         );
         assert_eq!(void(&acks, &[]), []);
 
@@ -92,7 +92,6 @@ mod tests {
             second,
             Applied {
                 store: store_generation(0, 2, 1),
-                cell: 0,
                 lsn: Lsn(1),
                 known: vec![(first, store_generation(1, 4, 0))],
             },
@@ -103,7 +102,6 @@ mod tests {
             third,
             Applied {
                 store: store_generation(0, 3, 0),
-                cell: 0,
                 lsn: Lsn(1),
                 known: vec![(second, store_generation(0, 2, 2))],
             },
@@ -118,13 +116,12 @@ mod tests {
         let mut acks = WriteAcks::default();
         acks.take(
             first,
-            Applied { store: store_generation(2, 4, 1), cell: 0, lsn: Lsn(1), known: Vec::new() },
+            Applied { store: store_generation(2, 4, 1), lsn: Lsn(1), known: Vec::new() },
         );
         acks.take(
             second,
             Applied {
                 store: store_generation(0, 2, 0),
-                cell: 0,
                 lsn: Lsn(1),
                 known: vec![(first, store_generation(1, 8, 3))],
             },
@@ -141,7 +138,7 @@ mod tests {
             let take = |acks: &mut WriteAcks, response: &(u64, u64, u32, u64, u64, u32)| {
                 let (from, generation, refill, of, later, again) = *response;
                 let known = vec![(NodeId(of), store_generation(later, later, again))];
-                acks.take(NodeId(from), Applied { store: store_generation(generation, generation, refill), cell: 0, lsn: Lsn(1), known });
+                acks.take(NodeId(from), Applied { store: store_generation(generation, generation, refill),  lsn: Lsn(1), known });
             };
             // Each replica responds once.
             let mut responses = responses;

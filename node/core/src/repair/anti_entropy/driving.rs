@@ -188,7 +188,7 @@ impl Repair {
                 let to = [self.me, with.peer][side as usize];
                 self.send_request(to, CallPurpose::Exchange { with, side, tag }, *request, out);
             }
-            ExchangeAction::Ingest { tag, partition, rows } => {
+            ExchangeAction::Ingest { tag, rows } => {
                 // This needs no deadline: the rows become durable or are refused, or the store
                 // fails.
                 let deadline = NEVER;
@@ -199,7 +199,7 @@ impl Repair {
                     deadline,
                     purpose,
                 });
-                out.push(RepairEffect::Ingest { request_id, partition, rows });
+                out.push(RepairEffect::Ingest { request_id, rows });
             }
         }
     }

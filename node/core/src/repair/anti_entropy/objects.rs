@@ -91,8 +91,7 @@ impl Objects {
         };
         if new.len() >= if merging.is_transfer { 1 } else { INGESTED_ROWS_MIN } {
             let tag = Tag::Object(page, 0);
-            let partition = page.partition;
-            objects.steps.push_back(ExchangeAction::Ingest { tag, partition, rows: new.clone() });
+            objects.steps.push_back(ExchangeAction::Ingest { tag, rows: new.clone() });
             objects.cases.insert(0, Case::Ingesting(new));
         } else {
             objects.apply_each(new);

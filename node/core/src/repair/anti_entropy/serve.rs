@@ -1,9 +1,9 @@
 //! The responding side of anti-entropy: serves roots, pages and sizes of this node's rows, to peers
 //! and to this node's own exchanges.
 //!
-//! Shape: the stores do the reading. This module collects their results, ends the cuts that are no
-//! longer used, and remembers when rows were lost. Requests are numbered from a random start, and a
-//! cut has the number of its request.
+//! Shape: the store does the reading. This module responds with its results, ends the cuts that are
+//! no longer used, and remembers when rows were lost. Requests are numbered from a random start,
+//! and a cut has the number of its request.
 //! Invariants: a page is shown only if this process has made the walk's first cut, and has lost no
 //! row of the partition since. At most `QUERIES_MAX` requests wait.
 
@@ -19,7 +19,7 @@ use shoal_protocol::repair::{
 };
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
-use shoal_storage::{CellId, CellPlace, TreeRead, TreeResult, TreeTask};
+use shoal_storage::{TreeRead, TreeResult, TreeTask};
 
 use crate::rules::Rule;
 
@@ -32,7 +32,7 @@ pub enum ServeEffect<T> {
     },
     /// Pass this to `Store::work_on_tree`. Result: `on_read`, or `failed` if the store does not
     /// serve.
-    Store(CellId, TreeTask),
+    Store(TreeTask),
 }
 
 /// What this node has of the partitions that a request names. See `Root` and `CutRoots`.
@@ -48,12 +48,11 @@ pub struct Shown {
 /// Responds to requests about this node's rows.
 #[derive(Debug)]
 pub struct RowServer<T> {
-    cells_count: u8,
     queries: SortedMap<u64, OpenQuery<T>>,
     /// The number of the last request.
     last: u64,
-    /// Its value for each cell at the start of the process, or when the store last failed.
-    opened_at: Vec<u64>,
+    /// Its value at the start of the process, or when the store last failed.
+    opened_at: u64,
     /// Its value when each partition last lost rows.
     lost_at: BTreeMap<Partition, u64>,
     cuts: SortedMap<CutId, HeldCut>,
@@ -70,9 +69,6 @@ struct OpenQuery<T> {
     from: T,
     about: About,
     shown: Shown,
-    /// The cells that have not responded yet.
-    cells: BTreeSet<CellId>,
-    roots: SortedMap<Partition, Root>,
 }
 
 #[derive(Debug)]
@@ -83,19 +79,11 @@ enum About {
 }
 
 impl<T> RowServer<T> {
-    /// Creates a server for the rows of `cells_count` cells. `process` is a random number of this
-    /// process.
+    /// Creates a server. `process` is a random number of this process.
     #[must_use]
-    pub fn new(cells_count: u8, process: u64) -> Self {
+    pub fn new(process: u64) -> Self {
         let (queries, lost_at, cuts) = Default::default();
-        Self {
-            cells_count,
-            queries,
-            last: process / 2,
-            opened_at: vec![process / 2; cells_count.into()],
-            lost_at,
-            cuts,
-        }
+        Self { queries, last: process / 2, opened_at: process / 2, lost_at, cuts }
     }
 
     /// Handles a request. It is refused with `Malformed` if it breaks a limit of the protocol.
@@ -111,23 +99,13 @@ impl<T> RowServer<T> {
         }
         self.last += 1;
         let id = self.last;
-        let mut out = Vec::new();
-        let mut by_cell: SortedMap<CellId, Vec<Partition>> = SortedMap::new();
-        for of in shown.shown.iter() {
-            by_cell.or_default(&CellPlace::of(*of, self.cells_count)).push(*of);
-        }
-        let cells = by_cell.keys().copied().collect();
-        let ask_cells = |work: &dyn Fn(Vec<Partition>) -> TreeTask| {
-            by_cell
-                .into_iter()
-                .map(|(cell, partitions)| ServeEffect::Store(cell, work(partitions)))
-                .collect()
-        };
+        let partitions: Vec<Partition> = shown.shown.iter().copied().collect();
 
-        let about = match request {
+        let (task, about) = match request {
             RepairRequest::Release(cut) => {
+                let mut out = Vec::new();
                 if self.cuts.remove(&cut).is_some() {
-                    self.release(cut, &mut out);
+                    out.push(release(cut));
                 }
                 out.push(ServeEffect::Respond { to: from, response: PeerResponse::Same });
                 return out;
@@ -142,48 +120,33 @@ impl<T> RowServer<T> {
                 if let Some(held) = self.cuts.get_mut(&request.cut) {
                     held.ends_at = (now + CUT_IDLE_MAX).min(held.made_at + CUT_AGE_MAX);
                 }
-                out =
-                    ask_cells(&|_| TreeTask::Read(TreeRead::Page { id, request: request.clone() }));
-                About::Page { first_cut: request.first_cut }
+                let first_cut = request.first_cut;
+                (TreeTask::Read(TreeRead::Page { id, request }), About::Page { first_cut })
             }
-            RepairRequest::Roots { partitions } => {
-                out = ask_cells(&|partitions| TreeTask::Cut(CutId(id), partitions));
-                About::Roots(partitions)
+            RepairRequest::Roots { partitions: requested } => {
+                (TreeTask::Cut(CutId(id), partitions), About::Roots(requested))
             }
             RepairRequest::Sizes { flushes: true } => {
-                out = ask_cells(&|partitions| TreeTask::Cut(CutId(id), partitions));
-                About::Sizes
+                (TreeTask::Cut(CutId(id), partitions), About::Sizes)
             }
             RepairRequest::Sizes { flushes: false } => {
-                out = ask_cells(&|partitions| {
-                    TreeTask::Read(TreeRead::Roots { id, cut: None, partitions })
-                });
-                About::Sizes
+                (TreeTask::Read(TreeRead::Roots { id, cut: None, partitions }), About::Sizes)
             }
         };
-        out.extend(self.collect(
-            now,
-            id,
-            OpenQuery { from, about, shown, cells, roots: SortedMap::new() },
-        ));
-        out
+        let query = OpenQuery { from, about, shown };
+        if query.shown.shown.is_empty() {
+            // There is nothing to read.
+            return vec![self.respond_with_roots(now, id, query, Vec::new())];
+        }
+        self.queries.insert(id, query);
+        vec![ServeEffect::Store(task)]
     }
 
-    /// Handles `RepairEvent::Tree`. Returns the response, if it is complete now.
-    pub fn on_read(
-        &mut self,
-        now: Instant,
-        cell: CellId,
-        id: u64,
-        result: TreeResult,
-    ) -> Option<ServeEffect<T>> {
-        let mut query = self.queries.remove(&id)?;
+    /// Handles `RepairEvent::Tree`. Returns the response, unless the request has ended.
+    pub fn on_read(&mut self, now: Instant, id: u64, result: TreeResult) -> Option<ServeEffect<T>> {
+        let query = self.queries.remove(&id)?;
         match (result, &query.about) {
-            (TreeResult::Roots(roots), _) => {
-                query.cells.remove(&cell);
-                query.roots.extend(roots);
-                self.collect(now, id, query)
-            }
+            (TreeResult::Roots(roots), _) => Some(self.respond_with_roots(now, id, query, roots)),
             (TreeResult::Page { partition, page, .. }, About::Page { first_cut })
                 if self.is_intact_since(*first_cut, partition) =>
             {
@@ -203,13 +166,13 @@ impl<T> RowServer<T> {
         }
     }
 
-    /// Refuses the requests that wait for a cell, because its store has failed. It may come back
+    /// Refuses the requests that wait for the store, because it has failed. It may come back
     /// with fewer rows.
-    pub fn failed(&mut self, cell: CellId) -> Vec<ServeEffect<T>> {
-        self.opened_at[usize::from(cell.0)] = self.last;
+    pub fn failed(&mut self) -> Vec<ServeEffect<T>> {
+        self.opened_at = self.last;
         let mut out = Vec::new();
-        for (id, query) in self.queries.take_if(|_, query| query.cells.contains(&cell)) {
-            self.release(CutId(id), &mut out);
+        for (id, query) in std::mem::take(&mut self.queries) {
+            out.push(release(CutId(id)));
             out.push(refuse(query.from, Refusal::Storage));
         }
         out
@@ -225,33 +188,27 @@ impl<T> RowServer<T> {
     pub fn expire(&mut self, now: Instant) -> Vec<ServeEffect<T>> {
         let mut out = Vec::new();
         for (cut, _) in self.cuts.take_if(|_, held| held.ends_at <= now) {
-            self.release(cut, &mut out);
+            out.push(release(cut));
         }
         out
     }
 
-    fn release(&self, cut: CutId, out: &mut Vec<ServeEffect<T>>) {
-        out.extend(
-            (0..self.cells_count)
-                .map(|cell| ServeEffect::Store(CellId(cell), TreeTask::Release(cut))),
-        );
-    }
-
     fn is_intact_since(&self, CutId(number): CutId, partition: Partition) -> bool {
-        let opened_at = self.opened_at[usize::from(CellPlace::of(partition, self.cells_count).0)];
         let is_own =
-            opened_at < number && number <= self.last || Rule::WalksBelongToStores.is_broken();
+            self.opened_at < number && number <= self.last || Rule::WalksBelongToStores.is_broken();
         is_own && self.lost_at.get(&partition).is_none_or(|at| *at < number)
     }
 
-    /// Keeps a request that waits for cells. Otherwise returns the response with its roots or
-    /// sizes.
-    fn collect(&mut self, now: Instant, id: u64, query: OpenQuery<T>) -> Option<ServeEffect<T>> {
-        if !query.cells.is_empty() {
-            self.queries.insert(id, query);
-            return None;
-        }
-        let OpenQuery { from, about, shown, roots, .. } = query;
+    /// Returns the response to a request for roots or sizes.
+    fn respond_with_roots(
+        &mut self,
+        now: Instant,
+        id: u64,
+        query: OpenQuery<T>,
+        roots: Vec<(Partition, Root)>,
+    ) -> ServeEffect<T> {
+        let OpenQuery { from, about, shown } = query;
+        let roots: SortedMap<Partition, Root> = roots.into_iter().collect();
         let response = if let About::Roots(partitions) = about {
             let cut = CutId(id);
             // The first page waits for the flush of the other side.
@@ -279,7 +236,7 @@ impl<T> RowServer<T> {
                     .collect(),
             )
         };
-        Some(ServeEffect::Respond { to: from, response: PeerResponse::Repair(response) })
+        ServeEffect::Respond { to: from, response: PeerResponse::Repair(response) }
     }
 }
 
@@ -298,6 +255,10 @@ fn is_well_formed(request: &RepairRequest) -> bool {
         }
         RepairRequest::Release(_) | RepairRequest::Sizes { .. } => true,
     }
+}
+
+const fn release<T>(cut: CutId) -> ServeEffect<T> {
+    ServeEffect::Store(TreeTask::Release(cut))
 }
 
 const fn refuse<T>(to: T, refusal: Refusal) -> ServeEffect<T> {
@@ -332,26 +293,20 @@ mod tests {
     }
 
     #[test]
-    fn roots_wait_for_all_their_cells_and_an_unused_cut_ends_by_itself() {
-        let mut server = RowServer::new(2, 0);
-        assert_eq!(
-            ask(&mut server, RepairRequest::Roots { partitions: vec![partition(0), partition(1)] })
-                .len(),
-            2
-        );
-        let responds =
-            |cell| server.on_read(NOW, CellId(cell), 1, TreeResult::Roots(Vec::new())).is_some();
-        assert_eq!([1, 0].map(responds), [false, true]);
+    fn an_unused_cut_ends_by_itself() {
+        let mut server = RowServer::new(0);
+        ask(&mut server, RepairRequest::Roots { partitions: vec![partition(0), partition(1)] });
+        server.on_read(NOW, 1, TreeResult::Roots(Vec::new())).unwrap();
 
         let ended = server.expire(server.next_deadline().unwrap());
-        assert!(matches!(ended[..], [ServeEffect::Store(_, TreeTask::Release(CutId(1))), _]));
+        assert!(matches!(ended[..], [ServeEffect::Store(TreeTask::Release(CutId(1)))]));
         assert_eq!(server.next_deadline(), None);
     }
 
     #[test]
     fn requests_that_are_too_large_or_not_in_order_are_refused() {
         let is_refused = |request| {
-            matches!(ask(&mut RowServer::new(1, 0), request)[..], [ServeEffect::Respond { .. }])
+            matches!(ask(&mut RowServer::new(0), request)[..], [ServeEffect::Respond { .. }])
         };
         let page = |spans: &[[&'static str; 2]], bytes_max| {
             let spans = spans

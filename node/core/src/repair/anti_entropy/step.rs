@@ -37,7 +37,7 @@ pub(crate) enum Tag {
 #[derive(Debug)]
 pub(crate) enum ExchangeAction {
     Request { side: ExchangeSide, tag: Tag, request: Box<PeerRequest> },
-    Ingest { tag: Tag, partition: Partition, rows: Vec<(RowKey, Bytes)> },
+    Ingest { tag: Tag, rows: Vec<(RowKey, Bytes)> },
 }
 
 /// The end of a step. An ingestion ends with `PeerResponse::Same`.

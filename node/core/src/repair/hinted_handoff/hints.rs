@@ -1,5 +1,5 @@
 //! Accounting for hinted handoff: how many bytes this node keeps for each target. The hints
-//! themselves are rows in the stores (`storage::hint`).
+//! themselves are rows in the store (`storage::hint`).
 //!
 //! Units: bytes as they arrived, including names. Later deltas for the same key are merged, so the
 //! rows can take less.
@@ -126,11 +126,9 @@ impl Hints {
         }
     }
 
-    /// Drops the counts of some partitions, for example because a store was opened again and is
-    /// searched for hints.
-    pub(crate) fn forget(&mut self, is_gone: impl Fn(Partition) -> bool) {
-        let gone = self.held.take_if(|(_, partition), _| is_gone(*partition));
-        for ((target, _), held) in gone {
+    /// Drops all counts, because the store is searched for hints again.
+    pub(crate) fn forget_all(&mut self) {
+        for ((target, _), held) in std::mem::take(&mut self.held) {
             self.uncount(target, held);
         }
     }

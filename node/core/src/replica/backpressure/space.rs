@@ -38,9 +38,8 @@ impl<'a> RowWrite<'a> {
 pub(crate) struct LastSpace {
     /// By removals.
     grown: Shares,
-    /// By other writes, multiplied by the number of stores on the disk.
+    /// By other writes.
     added: Shares,
-    pub(crate) stores_count: usize,
 }
 
 impl LastSpace {
@@ -90,7 +89,7 @@ impl LastSpace {
         if bytes > 0 && self.is_stopped(tenant) {
             return Err(Refusal::Full);
         }
-        self.added.add(tenant, bytes * self.stores_count.max(1));
+        self.added.add(tenant, bytes);
         Ok(())
     }
 
@@ -306,16 +305,16 @@ mod tests {
         let nothing = Object::default();
         let key = key();
         let row = delta(1, &replace, &nothing);
-        let mut space = LastSpace { stores_count: 4, ..LastSpace::default() };
+        let mut space = LastSpace::default();
         let mut taken_count = |credential, subject, current: &Object, delta: &Object| {
             let write = RowWrite {
                 tenant: Some(Tenant { subject, ..Tenant::of(credential) }),
                 ..write_to(&key, DiskSpace::Scarce, 0)
             };
-            (0..9).filter(|_| space.admit(write, current, delta).is_ok()).count()
+            (0..20).filter(|_| space.admit(write, current, delta).is_ok()).count()
         };
-        assert_eq!([1, 2, 3].map(|subject| taken_count(1, subject, &nothing, &row)), [4, 4, 0]);
-        assert_eq!(taken_count(1, 1, &row, &delta(2, &Operation::Delete, &row)), 9);
-        assert_eq!(taken_count(2, 0, &row, &delta(2, &replace, &row)), 9);
+        assert_eq!([1, 2, 3].map(|subject| taken_count(1, subject, &nothing, &row)), [16, 16, 0]);
+        assert_eq!(taken_count(1, 1, &row, &delta(2, &Operation::Delete, &row)), 20);
+        assert_eq!(taken_count(2, 0, &row, &delta(2, &replace, &row)), 20);
     }
 }

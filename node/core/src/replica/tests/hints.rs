@@ -43,7 +43,6 @@ fn a_hint_that_is_handed_on_is_stored_and_reported_unless_its_actor_has_ended() 
 fn check_share(operation: &Operation) {
     let mut bench = Bench::new();
     let delta = delta(1, operation, &Object::default()).encode();
-    bench.replica.last_space.stores_count = 16;
     bench.replica.stored(bench.now, StoreDone::Space(DiskSpace::Scarce), &mut bench.out);
     let mut is_refused = |from, key| {
         bench.out.clear();
@@ -60,6 +59,6 @@ fn check_share(operation: &Operation) {
         bench.replica.handle_request(bench.now, incoming, &mut bench.out);
         bench.responses(from) == [&PeerResponse::Refused(Refusal::Full)]
     };
-    assert!((0..10_000).position(|key| is_refused(HOG, key)).is_some_and(|count| count > 1_000));
+    assert!((0..160_000).position(|key| is_refused(HOG, key)).is_some_and(|count| count > 1_000));
     assert!(!is_refused(OTHER, 0));
 }

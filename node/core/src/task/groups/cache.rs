@@ -1,4 +1,4 @@
-//! The rows of groups that one event loop has read lately.
+//! The rows of groups that this node has read lately.
 //!
 //! Shape: the oldest rows are dropped when they are too old or too many. That only costs a read.
 //! Invariant: the age of a row counts from the start of its read, by the clock that shows more. The
@@ -94,7 +94,7 @@ impl GroupCache {
     }
 }
 
-/// Memory of one loop's cache: about 7,000 groups of ten members.
+/// Memory of the cache: about 7,000 groups of ten members.
 const BYTES_MAX: usize = 16 << 20;
 /// Estimated memory of a row without members, and of each member.
 const ROW_BYTES: usize = 1 << 10;

@@ -22,7 +22,7 @@ use super::runtime::FairRuntime;
 
 /// The task in which QUIC runs one connection. Dropping this value frees the connection at once.
 pub(crate) struct ConnectionTask {
-    /// `None` after the task was detached, or has ended.
+    /// `None` after the task has ended.
     task: Option<JoinHandle<()>>,
     last_handles: [Contained<Connection>; 2],
 }
@@ -59,11 +59,6 @@ impl ConnectionTask {
         if !has_panicked {
             pending::<()>().await;
         }
-    }
-
-    /// Lets the connection go on as long as it has other handles.
-    pub(crate) fn detach(mut self) {
-        self.task = None;
     }
 
     /// Closes the connection if it is open, and frees it. QUIC would keep it with its buffers for

@@ -22,7 +22,7 @@ use web_transport_proto::{ConnectRequest, Settings};
 use super::*;
 use crate::auth::secret::{ClusterSecret, ClusterSecrets};
 use crate::config;
-use crate::connection::event::LinkResources;
+use crate::connection::event::{Event, LinkResources};
 use crate::http::WEBTRANSPORT_PATH;
 use crate::quic::packets::CheckingTls;
 use crate::quic::windows::NARROW_BYTES;
@@ -102,8 +102,8 @@ impl Rig {
         let config = settings.resolve().unwrap();
         let web =
             Web::new(&config, Arc::new(WebCertificates::new(ClusterSecrets::public(), provider())));
-        let (sender, events) =
-            EventSender::new(WorkerId::FIRST, LinkResources::new(&config.limits));
+        let (resources, _) = LinkResources::new(&config.limits, web.signatures.clone());
+        let (sender, events) = EventSender::new(0, resources);
         Acceptor { web, sender, limits: AcceptorLimits::new(&config.limits, NARROW_BYTES) }
             .start(server.clone());
         Self { server, client, events, trap }

@@ -5,7 +5,6 @@
 //! gossip.
 
 use std::net::IpAddr;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use shoal_core::admission::Account;
@@ -13,7 +12,7 @@ use shoal_core::cluster::issuers::KeyFetch;
 use shoal_core::node::{Caller, ConnectionId, Input, LinkId, Principal};
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{
-    ClientHello, ClientRequest, ClientResponse, KeyspaceRequest, SessionGrant, Welcome,
+    ClientHello, ClientRequest, ClientResponse, KeyspaceRequest, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
@@ -24,30 +23,34 @@ use shoal_protocol::time::{Instant, Now};
 use tokio::task::spawn_local;
 use tracing::{debug, info, warn};
 
+use super::connections::Link;
 use super::{EventLoop, StopStage, stopping};
 use crate::auth::issued::IssuerLookup;
 use crate::auth::{PresentedCredentials, jwks};
-use crate::connection::event::Event;
-use crate::connection::gossip::GossipLink;
-use crate::connection::outbox::Outbox;
+use crate::connection::command::{Command, OutboxId};
+use crate::connection::event::{AdmittedClient, Event};
 use crate::peer::PeerContact;
-use crate::runtime::mail::LoopOrder;
+use crate::runtime::network::NetworkCommand;
 
-impl EventLoop<'_> {
+impl EventLoop {
     /// Authenticates a client that has sent its hello, and returns the response to it.
     pub(super) fn welcome(
         &mut self,
         now: Now,
+        connection: ConnectionId,
         hello: &ClientHello,
         credentials: &PresentedCredentials,
-    ) -> Result<(Welcome, Arc<Principal>), RequestError> {
+    ) -> Result<AdmittedClient, RequestError> {
         if self.stage != StopStage::Serving {
             return Err(stopping());
         }
         let principal = self.recognize(now, credentials)?;
         self.admit_operation(now, &principal)?;
-        let welcome = self.node.whole(|node, now, _| node.welcome(now, hello, &principal))?;
-        Ok((welcome, principal))
+        let welcome = self.node.welcome(now, hello, &principal)?;
+        self.token_checks.add(connection, &principal);
+        self.connections.add_client(connection);
+        let account = self.node.budget().account(principal.tenant);
+        Ok(AdmittedClient { welcome, principal, account })
     }
 
     /// Authenticates an HTTP caller, and checks the session that it presents.
@@ -58,9 +61,7 @@ impl EventLoop<'_> {
     ) -> Result<Caller, RequestError> {
         let principal = self.recognize(now, credentials)?;
         let session = match credentials.session {
-            Some(grant) => {
-                self.node.read().check_session(now, grant, &principal).map(|()| grant.actor)?
-            }
+            Some(grant) => self.node.check_session(now, grant, &principal).map(|()| grant.actor)?,
             // Session 0 stands for callers that do not bind operations.
             None => Actor::session(0, 0),
         };
@@ -70,9 +71,9 @@ impl EventLoop<'_> {
     /// Keeps the keyspace that an HTTP request looks up, so that later ones need not ask.
     pub(super) fn cache_keyspace(&self, request: &ClientRequest) {
         if let ClientRequest::Keyspace(KeyspaceRequest::Show { name }) = request
-            && let Some(info) = self.node.read().established_keyspace(name)
+            && let Some(info) = self.node.established_keyspace(name)
         {
-            self.common.web.cache.keep_keyspace(info);
+            self.web.cache.keep_keyspace(info);
         }
     }
 
@@ -84,7 +85,7 @@ impl EventLoop<'_> {
     ) -> Result<SessionGrant, RequestError> {
         let principal = self.recognize(now, credentials)?;
         self.admit_operation(now, &principal)?;
-        self.node.whole(|node, now, _| node.grant_session(now, &principal))
+        self.node.grant_session(now, &principal)
     }
 
     /// Authenticates a client, and checks that its token has not expired or been revoked since.
@@ -94,14 +95,13 @@ impl EventLoop<'_> {
         credentials: &PresentedCredentials,
     ) -> Result<Arc<Principal>, RequestError> {
         let is_new = credentials.principal().is_none();
-        self.common.authenticator.admit_anonymous(credentials, self.node.read().policy());
+        self.authenticator.admit_anonymous(credentials, self.node.policy());
         let mut is_unknown = false;
-        let mut issuers =
-            IssuerLookup::new(self.node.read().policy(), self.node.read().issuer_keys());
-        let found = self.common.authenticator.recognize(
+        let mut issuers = IssuerLookup::new(self.node.policy(), self.node.issuer_keys());
+        let found = self.authenticator.recognize(
             credentials,
             |id| {
-                let known = self.node.read().credential(id);
+                let known = self.node.credential(id);
                 is_unknown = known.is_none();
                 known
             },
@@ -110,26 +110,25 @@ impl EventLoop<'_> {
         );
         let may_lack_policy = issuers.has_used_policy && found.is_err();
         if let Some(url) = issuers.to_fetch {
-            self.node.handle(Input::IssuerKeyMissing { url });
+            self.handle(Input::IssuerKeyMissing { url });
         }
         if is_new {
-            self.common.web.cache.keep_principal(credentials);
+            self.web.cache.keep_principal(credentials);
         }
         if is_unknown {
-            self.node.read().knows_new_credentials()?;
+            self.node.knows_new_credentials()?;
         } else if may_lack_policy {
             // A node that is cut off must still say that a login has expired, so that it is
             // renewed.
-            self.node.read().knows_credentials()?;
+            self.node.knows_credentials()?;
         }
         // The result may have been cached before the token expired.
-        let found = found.and_then(|principal| {
-            self.node.read().check_proof(now, &principal).map(|()| principal)
-        });
+        let found =
+            found.and_then(|principal| self.node.check_proof(now, &principal).map(|()| principal));
         let found = found.inspect_err(|error| {
             self.audit.refused_unknown(now.instant, credentials.address(), error)
         })?;
-        let counted = credentials.belongs_to(|| self.node.read().budget().account(found.tenant));
+        let counted = credentials.belongs_to(|| self.node.budget().account(found.tenant));
         counted.inspect_err(|error| self.audit.throttled_client(now.instant, &found, error))?;
         Ok(found)
     }
@@ -137,14 +136,13 @@ impl EventLoop<'_> {
     /// Ends the connections whose principals are no longer valid. Their refusals must have been
     /// queued before.
     pub(super) fn check_tokens(&mut self, began: Instant) {
-        let node = self.node.read();
-        self.token_checks.run_if_due(began, node.policy(), |principal| {
-            node.check_proof(self.node.now(), principal)
-        });
+        let Self { node, now, io, token_checks, .. } = self;
+        token_checks
+            .run_if_due(io, began, node.policy(), |principal| node.check_proof(*now, principal));
     }
 
     pub(super) fn fetch_issuer_keys(&self, fetch: KeyFetch) {
-        let sender = self.sender.clone();
+        let sender = self.priority_sender.clone();
         spawn_local(async move {
             sender.send(Event::Input(Input::IssuerKeys(jwks::fetch(fetch).await))).await.is_ok()
         });
@@ -152,7 +150,7 @@ impl EventLoop<'_> {
 
     /// Counts an action that is no request, such as a hello, for the rate of a credential.
     fn admit_operation(&mut self, now: Now, principal: &Principal) -> Result<(), RequestError> {
-        let account = self.node.read().budget().account(principal.tenant);
+        let account = self.node.budget().account(principal.tenant);
         let admitted =
             account.admit_operations(now.instant, 1).map_err(|error| account.refuse(error));
         admitted.inspect_err(|error| self.audit.throttled_client(now.instant, principal, error))
@@ -175,7 +173,7 @@ impl EventLoop<'_> {
         {
             let tenant =
                 self.audit.principal(of).map_or(Tenant::OPERATOR, |principal| principal.tenant);
-            self.node.read().budget().account(tenant).refuse(error.clone());
+            self.node.budget().account(tenant).refuse(error.clone());
             self.audit.throttled(now, of, error);
         }
     }
@@ -189,7 +187,7 @@ impl EventLoop<'_> {
         right: Option<Right>,
     ) -> Result<Account, RequestError> {
         let known = self.recognize(now, credentials)?;
-        let account = self.node.read().budget().account(known.tenant);
+        let account = self.node.budget().account(known.tenant);
         // An authentication-only check is followed by the real request, and that one is
         // rate-limited.
         let Some(right) = right else { return Ok(account) };
@@ -199,11 +197,9 @@ impl EventLoop<'_> {
         Ok(account)
     }
 
-    /// Returns this node's hello.
-    pub(super) fn hello(&mut self) -> PeerHello {
-        let mut hello = self.node.whole(|node, _, _| node.hello());
-        hello.event_loop.0 = self.node.id().0;
-        hello
+    /// Keeps a link to a node.
+    pub(super) fn learn(&mut self, member: Member, contact: Option<PeerContact>) {
+        self.io.broadcast(NetworkCommand::Learn { member: Arc::new(member), contact });
     }
 
     /// Accepts the link of a node that has dialed this one, and returns this node's hello.
@@ -212,16 +208,13 @@ impl EventLoop<'_> {
         link: LinkId,
         source: IpAddr,
         hello: &PeerHello,
-        outbox: Rc<Outbox>,
     ) -> Result<PeerHello, RequestError> {
         if !self.is_self(hello) {
-            self.admit(hello)?;
-            let Member { node, boot_nonce, .. } = hello.member;
-            self.count_traffic(&hello.member, &outbox);
-            self.connections.add_link(link, node, boot_nonce, outbox);
+            let link = self.admit(link.into(), hello)?;
+            self.connections.add_incoming(link);
             self.learn(hello.member.clone(), Some(PeerContact::Source(source)));
         }
-        Ok(self.hello())
+        Ok(self.node.hello())
     }
 
     /// Notes which node has responded at a seed's address.
@@ -230,45 +223,28 @@ impl EventLoop<'_> {
             self.check(hello)?;
             self.learn(hello.member.clone(), Some(PeerContact::Seed(seed.clone())));
         }
-        self.node.handle(Input::SeedFound { seed, node: hello.member.node });
+        self.handle(Input::SeedFound { seed, node: hello.member.node });
         Ok(())
     }
 
-    fn count_traffic(&mut self, to: &Member, outbox: &Outbox) {
-        if !to.region.is_empty() && to.region != self.hello().member.region {
-            outbox.count_in(&self.common.traffic.counter(&to.region));
-        }
-    }
-
-    /// Accepts a link that this loop has dialed. Requests can be sent once every loop has one.
-    pub(super) fn peer_up(
-        &mut self,
-        hello: PeerHello,
-        outbox: Rc<Outbox>,
-    ) -> Result<(), RequestError> {
-        // The check gathers the node, so the node hears of all links in the order in which they are
-        // counted.
-        self.admit(&hello)?;
-        let Member { node, boot_nonce, .. } = hello.member;
-        self.count_traffic(&hello.member, &outbox);
-        self.connections.add_peer(node, boot_nonce, outbox);
+    /// Accepts a link that this node has dialed.
+    pub(super) fn peer_up(&mut self, link: OutboxId, hello: PeerHello) -> Result<(), RequestError> {
+        let link = self.admit(link, &hello)?;
+        self.connections.add_outgoing(link);
         self.learn(hello.member.clone(), None);
-        if self.common.links.add(node, self.node.id(), boot_nonce) {
-            info!(%node, name = hello.member.name, "peer connected");
-            self.node.handle(Input::PeerUp { hello: Box::new(hello) });
-        }
+        info!(node = %link.node, name = hello.member.name, "peer connected");
+        self.handle(Input::PeerUp { hello: Box::new(hello) });
         Ok(())
     }
 
-    /// Handles the end of a link that this loop has dialed.
+    /// Handles the end of a link that this node has dialed.
     pub(super) fn peer_down(&mut self, node: NodeId) {
-        if self.connections.remove_peer(node) {
-            self.node.gather();
-            if self.common.links.remove(node, self.node.id()) {
-                debug!(%node, "peer disconnected");
-                self.order(LoopOrder::Unlink(node));
-                self.node.handle(Input::PeerDown { node });
-            }
+        if self.connections.remove_outgoing(node) {
+            debug!(%node, "peer disconnected");
+            // The path may be broken, and gossip must not wait for the packets that were lost on
+            // it.
+            self.gossip_links.close(&mut self.io, |other| other == node);
+            self.handle(Input::PeerDown { node });
         }
     }
 
@@ -276,30 +252,37 @@ impl EventLoop<'_> {
     /// gossip that it leaves.
     pub(super) fn gossip_up(
         &mut self,
+        id: OutboxId,
         hello: &PeerHello,
-        link: Rc<GossipLink>,
+        is_incoming: bool,
     ) -> Result<(), RequestError> {
         if matches!(self.stage, StopStage::Parting(_)) {
             return Err(stopping());
         }
         self.check_trust(hello)?;
-        let to = hello.member.node;
-        let own = self.hello();
-        let bytes = self.gossip_links.add(to, &own, link);
-        self.node.handle(Input::PacketSize { to, bytes });
+        let welcome = is_incoming.then(|| Box::new(self.node.hello()));
+        self.io.send(id, Command::AcceptGossip { welcome });
+        self.gossip_links.add(&mut self.io, hello.member.node, id);
         Ok(())
     }
 
     fn is_self(&self, hello: &PeerHello) -> bool {
-        (hello.member.node, hello.member.boot_nonce) == self.common.own
+        (hello.member.node, hello.member.boot_nonce) == self.own
     }
 
-    /// Admits a process, and closes the links with other processes of its node.
-    fn admit(&mut self, hello: &PeerHello) -> Result<(), RequestError> {
+    /// Admits the link of a process, and closes the links with other processes of its node. They
+    /// are dead even if no error has shown it yet.
+    fn admit(&mut self, id: OutboxId, hello: &PeerHello) -> Result<Link, RequestError> {
         self.check(hello)?;
-        let Member { node, boot_nonce, .. } = hello.member;
-        self.order(LoopOrder::Supersede { node, boot_nonce });
-        Ok(())
+        let Member { node, boot_nonce, ref region, .. } = hello.member;
+        let is_superseded = |link: &&Link| link.node == node && link.boot_nonce != boot_nonce;
+        for link in self.connections.links().filter(is_superseded) {
+            self.io.send(link.id, Command::Close);
+        }
+        if !region.is_empty() && *region != self.node.hello().member.region {
+            self.io.send(id, Command::CountTraffic(self.traffic.counter(region)));
+        }
+        Ok(Link { id, node, boot_nonce })
     }
 
     fn check(&mut self, hello: &PeerHello) -> Result<(), RequestError> {
@@ -315,7 +298,7 @@ impl EventLoop<'_> {
                 reason: "disconnected by fault injection".to_owned(),
             });
         }
-        self.node.whole(|node, now, effects| node.greet(now, hello, effects)).inspect_err(|error| {
+        self.node.greet(self.now, hello, &mut self.effects).inspect_err(|error| {
             // The node tries again at once, so this is not worth a warning.
             if matches!(error, RequestError::NotServing { .. }) {
                 debug!(node = %hello.member.node, %error, "deferred a peer connection");

@@ -9,7 +9,6 @@
 //! once, because the client has no reason of its own to connect again.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,11 +17,12 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::policy::Policy;
 use shoal_protocol::time::Instant;
 
-use crate::connection::outbox::Outbox;
+use crate::connection::command::Command;
+use crate::runtime::io_threads::Io;
 
-/// The connections of an event loop whose tokens can become invalid.
+/// The connections whose tokens can become invalid.
 #[derive(Default)]
-pub(crate) struct TokenChecks {
+pub(super) struct TokenChecks {
     clients: BTreeMap<ConnectionId, CheckedClient>,
     due: Instant,
     /// The policy of the last check.
@@ -31,24 +31,17 @@ pub(crate) struct TokenChecks {
 
 struct CheckedClient {
     principal: Arc<Principal>,
-    outbox: Rc<Outbox>,
     failed_count: u8,
 }
 
 impl TokenChecks {
-    pub(super) fn add(
-        &mut self,
-        connection: ConnectionId,
-        principal: &Arc<Principal>,
-        outbox: &Rc<Outbox>,
-    ) {
+    pub(super) fn add(&mut self, connection: ConnectionId, principal: &Arc<Principal>) {
         if principal.credential.is_some()
             || principal.expires_at.is_some()
             || principal.rights.policy().is_some()
         {
             let principal = Arc::clone(principal);
-            let outbox = Rc::clone(outbox);
-            self.clients.insert(connection, CheckedClient { principal, outbox, failed_count: 0 });
+            self.clients.insert(connection, CheckedClient { principal, failed_count: 0 });
         }
     }
 
@@ -63,6 +56,7 @@ impl TokenChecks {
     /// Checks all tokens with `check`, if that is due or the policy has changed.
     pub(super) fn run_if_due(
         &mut self,
+        io: &mut Io,
         now: Instant,
         policy: &Arc<Policy>,
         check: impl Fn(&Principal) -> Result<(), RequestError>,
@@ -72,7 +66,7 @@ impl TokenChecks {
         }
         self.due = now + CHECK_EVERY;
         self.policy = Arc::clone(policy);
-        for client in self.clients.values_mut() {
+        for (&connection, client) in &mut self.clients {
             let Err(error) = check(&client.principal) else {
                 client.failed_count = 0;
                 continue;
@@ -81,8 +75,8 @@ impl TokenChecks {
             client.failed_count = client.failed_count.saturating_add(1).max(least);
             match client.failed_count {
                 1 => {}
-                2 => client.outbox.end_with(&error),
-                _ => client.outbox.kill(),
+                2 => io.send(connection, Command::Goodbye(error)),
+                _ => io.send(connection, Command::Close),
             }
         }
     }

@@ -161,9 +161,8 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     let inspected: Value =
         serde_json::from_str(&place.run(&["store", "inspect", &data, "--json"]).ok()).unwrap();
     // A flush may have moved some records from the WAL to the rows.
-    let store = &inspected["stores"][0];
-    let records = store["wal"]["records"].as_u64().unwrap();
-    let rows = store["rows"].as_u64().unwrap();
+    let records = inspected["wal"]["records"].as_u64().unwrap();
+    let rows = inspected["rows"].as_u64().unwrap();
     assert_eq!(records + rows, 20, "{inspected}");
     let printed = place.run(&["store", "inspect", &data]).ok();
     assert!(printed.contains("rows.redb") && printed.contains("wal-000001"), "{printed}");

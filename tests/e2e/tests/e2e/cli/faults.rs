@@ -24,12 +24,8 @@ fn until_written(dev: &Dev, node: usize, w: &str) {
 
 #[test]
 fn cuts_and_delays_hold_until_they_are_healed_also_if_nodes_restart_or_dial_from_other_ports() {
-    for processors in ["1", "2"] {
-        let dev = Dev::start_with(
-            &["--processors", processors, "--stores", "2"],
-            Place::new(),
-            Ports::reserve(),
-        );
+    for io_threads in ["0", "2"] {
+        let dev = Dev::start_with(&["--io-threads", io_threads], Place::new(), Ports::reserve());
         dev.run(&["dev", "delay", "n3", "20ms"]).ok();
         until_written(&dev, 2, "3");
         dev.run(&["dev", "delay", "n3", "10s"]).ok();

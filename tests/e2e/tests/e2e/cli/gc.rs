@@ -24,7 +24,7 @@ fn a_node_is_awaited_until_it_is_removed_and_then_sets_its_files_aside_for_an_ex
     servers.run(2, &["put", "app/c/deleted", "111", "--w", "3"]).ok();
     let warns = |status: &Value, of: &str| status["warnings"].to_string().contains(of);
 
-    // Only node 2 has these writes. The collections spread them over its stores.
+    // Only node 2 has these writes.
     servers.stop(0);
     servers.stop(1);
     for collection in 0..6 {

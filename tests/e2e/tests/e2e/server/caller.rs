@@ -60,9 +60,8 @@ pub(super) fn config(data_dir: &Path, name: &str) -> ServerConfig {
         from_snapshot: false,
         advertise_peer: Vec::new(),
         advertise_client: Vec::new(),
-        stores: None,
         // The tests that start the program have one event loop, which is the default.
-        processors: 2,
+        io_threads: 2,
         shutdown_delay_ms: 0,
         web: WebConfig::default(),
         access: AccessConfig::open(),
@@ -359,7 +358,7 @@ pub(super) fn peer_hello(cluster: ClusterId, node: NodeId) -> PeerHello {
             advertise_peer: Vec::new(),
             advertise_client: Vec::new(),
             version: "test".to_owned(),
-            stores: vec![Actor::incarnation(1)],
+            incarnation: Actor::incarnation(1),
             boot_nonce: 1,
             layouts: Vec::new(),
             presence: Presence::Stays,
@@ -371,7 +370,6 @@ pub(super) fn peer_hello(cluster: ClusterId, node: NodeId) -> PeerHello {
         founded: None,
         wall: WallTime(0),
         agreed_wall: None,
-        event_loop: (0, 1),
     }
 }
 

@@ -26,10 +26,10 @@ async fn nodes_that_are_cut_off_do_not_reach_each_other_until_healed() {
 
 #[tokio::test]
 async fn a_node_with_a_damaged_store_sets_its_files_aside_and_serves_again() {
-    let mut cluster = Cluster::start_on_processors(3, 2).await.unwrap();
+    let mut cluster = Cluster::start_with_io_threads(3, 2).await.unwrap();
     cluster.client_of(1).await.unwrap().create_keyspace("app", USUAL).await.unwrap();
     cluster.kill(1).await;
-    let store = cluster.data_dir(1).join("cell-1");
+    let store = cluster.data_dir(1).to_owned();
     std::fs::write(store.join("rows.redb"), [7; 8_192]).unwrap();
     cluster.restart(1).await.unwrap();
     cluster.settled().await.unwrap();

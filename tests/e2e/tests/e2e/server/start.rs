@@ -1,16 +1,13 @@
 //! Errors that prevent a node from starting, and starts after a kill.
 
-use std::fs;
-
 use shoal_client::{Client, KeyspaceSpec, ReplicationClass};
 use shoal_protocol::id::ClusterId;
 use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::config::{ConfigError, ServerConfig};
-use shoal_server::os::disk::DirectoryDisk;
+
 use shoal_server::{Facts, RunningServer, Server, StartError};
 use shoal_sim::cluster::stage::USUAL;
 use shoal_storage::engine::OpenError;
-use shoal_storage::engine::inspect::StoppedStore;
 
 use super::caller::{Caller, config, secret, serving};
 
@@ -134,46 +131,6 @@ async fn nodes_with_one_common_seed_find_each_other() {
     for server in &servers {
         assert!(server.serves().await);
     }
-}
-
-#[tokio::test]
-async fn a_node_with_three_stores_keeps_its_data_and_refuses_another_number() {
-    let data = tempfile::tempdir().unwrap();
-    let first = ServerConfig { stores: Some(3), ..config(data.path(), "a") };
-    let server = serving(first.clone()).await;
-    let client = client_of(&server).await;
-    client.create_keyspace("app", BY_KEY).await.unwrap();
-    let app = client.keyspace("app").await.unwrap();
-    // The keys are spread over all partitions and therefore over all stores.
-    for n in 0..30 {
-        app.counter(format!("key-{n}")).unwrap().add(n).await.unwrap();
-    }
-    server.shutdown().await.unwrap();
-    for store in ["", "cell-1", "cell-2"] {
-        let disk = DirectoryDisk::open(data.path().join(store)).unwrap();
-        let records = StoppedStore::open(&disk).unwrap().inspect().unwrap().wal_records_count;
-        assert!(records > 0 && records < 30, "{records} of 30 records in {store:?}");
-    }
-
-    for stores in [1, 2, 4] {
-        let error = Server::start(ServerConfig { stores: Some(stores), ..first.clone() })
-            .await
-            .unwrap_err();
-        assert!(
-            matches!(error, StartError::Store { error: OpenError::OtherCells { .. }, .. }),
-            "{error}"
-        );
-    }
-    let server = serving(ServerConfig { stores: None, ..first.clone() }).await;
-    let app = client_of(&server).await.keyspace("app").await.unwrap();
-    for n in 0..30 {
-        assert_eq!(app.counter(format!("key-{n}")).unwrap().read().await.unwrap(), n);
-    }
-    server.kill().await;
-
-    fs::remove_dir_all(data.path().join("cell-2")).unwrap();
-    let error = Server::start(first).await.unwrap_err();
-    assert!(matches!(error, StartError::Store { error: OpenError::Damaged { .. }, .. }), "{error}");
 }
 
 async fn client_of(server: &RunningServer) -> Client {

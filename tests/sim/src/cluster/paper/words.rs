@@ -214,7 +214,7 @@ impl Tale {
             | PeerResponse::Decided(_)
             | PeerResponse::Stepped(_)
             | PeerResponse::Timed { .. }
-            | PeerResponse::Processes { .. }
+            | PeerResponse::Process { .. }
             | PeerResponse::Members(_)
             | PeerResponse::Watch(_)
             | PeerResponse::Report(_)

@@ -29,7 +29,6 @@ impl Options {
             self.consistent = slot % 5 == 1;
             self.days = slot % 20 == 4;
             self.documents = slot % 10 == 7 || slot == 24;
-            self.workers |= seed % 13 == 5;
         }
         self
     }
@@ -45,7 +44,6 @@ impl Scenario {
             .flat_map(|(name, size)| std::iter::repeat_n(name, *size))
             .collect();
         self.nodes = self.regions.len();
-        self.stores = dice.pick(&[1, 1, 1, 2]);
         self.limits = Limits::default();
         self.tighten_repair();
 

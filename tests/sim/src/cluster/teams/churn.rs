@@ -49,7 +49,6 @@ pub fn run(seed: u64) -> World {
     use FaultKind::{Bridge, ClockJump, Crash, Freeze, Isolate, OneWay, SlowNode, Split};
     let mut dice = Dice::new(seed);
     let mut sim = quiet_with(dice.pick(&[3, 3, 5]), 0, |scenario| {
-        (scenario.workers, scenario.stores) = dice.pick(&[(1, 1), (2, 2)]);
         scenario.clients = OPERATOR;
         scenario.skew_ms = dice.pick(&[0, 2_000]);
         scenario.network = NetworkProfile {

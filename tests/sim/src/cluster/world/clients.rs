@@ -171,7 +171,7 @@ impl World {
         let principal =
             if self.draws_tenants { self.draw_principal() } else { self.principal(client) };
         let caller = Caller { session: session.actor, principal, features: Features::OWN };
-        self.receive(node, Input::ClientCall { connection, request, caller, call });
+        self.feed(node, Input::ClientCall { connection, request, caller, call });
     }
 
     /// Ends a client's connection. The client learns of it later.

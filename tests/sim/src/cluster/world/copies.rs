@@ -23,7 +23,7 @@ use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, Partition};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::object::Object;
 use shoal_protocol::time::WallTime;
-use shoal_storage::{CellId, Recovered, RowKey, RowsEffect, StoreDone, StoreEffect, WalEffect};
+use shoal_storage::{Recovered, RowKey, RowsEffect, StoreDone, StoreEffect, WalEffect};
 
 use super::World;
 
@@ -42,14 +42,14 @@ pub(super) struct KeyCopies {
     stored: BTreeMap<RowKey, BTreeSet<NodeId>>,
     /// The keys that all replicas have had, each with the layout of that time.
     replicated: BTreeMap<RowKey, Layout>,
-    /// The keys of each home store that began empty, and of the other stores of its node.
+    /// The keys of each store that began empty.
     by_incarnation: BTreeMap<Actor, BTreeSet<RowKey>>,
 }
 
 /// The keys that one process has logged as their holder.
 #[derive(Debug, Default)]
 pub(super) struct LoggedKeys {
-    unsynced: Vec<(CellId, Lsn, RowKey)>,
+    unsynced: Vec<(Lsn, RowKey)>,
     synced: BTreeSet<RowKey>,
 }
 
@@ -102,7 +102,7 @@ impl World {
     }
 
     /// Notes the keys that an effect stores, and checks those that it deletes.
-    pub(super) fn note_copies(&mut self, node: usize, cell: CellId, effect: &StoreEffect) {
+    pub(super) fn note_copies(&mut self, node: usize, effect: &StoreEffect) {
         let id = self.id(node);
         let Some(process) = &mut self.hosts[node].process else { return };
         if let StoreEffect::Rows(RowsEffect::Sweep(work)) = effect {
@@ -120,7 +120,7 @@ impl World {
                 && !delta.is_vacant()
             {
                 self.copies.note_end(&record.key, &delta);
-                process.logged.unsynced.push((cell, record.lsn, record.key.clone()));
+                process.logged.unsynced.push((record.lsn, record.key.clone()));
             }
         } else if let StoreEffect::Rows(RowsEffect::Ingest(ingest)) = effect {
             for row in ingest.rows.iter() {
@@ -141,17 +141,13 @@ impl World {
     }
 
     /// Notes which logged keys are durable after a completion.
-    pub(super) fn note_synced_copies(&mut self, node: usize, cell: CellId, done: &StoreDone) {
+    pub(super) fn note_synced_copies(&mut self, node: usize, done: &StoreDone) {
         let Some(process) = &mut self.hosts[node].process else { return };
         let LoggedKeys { unsynced, synced } = &mut process.logged;
         if let StoreDone::Synced { through, .. } = done {
-            synced.extend(
-                unsynced
-                    .extract_if(.., |(of, lsn, _)| *of == cell && *lsn <= *through)
-                    .map(|(.., key)| key),
-            );
+            synced.extend(unsynced.extract_if(.., |(lsn, _)| *lsn <= *through).map(|(_, key)| key));
         } else if matches!(done, StoreDone::Failed(_)) {
-            unsynced.retain(|(of, ..)| *of != cell);
+            unsynced.clear();
         }
     }
 

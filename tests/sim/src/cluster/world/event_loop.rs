@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use shoal_core::node::{Effect, Input, WorkerId};
+use shoal_core::node::{Effect, Input};
 use shoal_protocol::time::{Instant, Now};
 
 use super::hardware::{Device, effect_time, host_time, input_time};
@@ -59,8 +59,8 @@ impl World {
         if process.node.next_deadline().is_some_and(|at| at <= now.instant) {
             time += process.step(now, Input::Tick, &mut effects);
         }
-        while let Some(resume) = process.next_resume(now) {
-            time += process.step(now, resume, &mut effects);
+        while process.node.may_resume(now.instant) {
+            time += process.step(now, Input::Resume, &mut effects);
         }
         if time.is_zero() {
             return self.plan_tick(node);
@@ -90,8 +90,8 @@ impl Process {
     /// iteration.
     pub(super) fn handle_at_once(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.node.handle(now, input, effects);
-        while let Some(resume) = self.next_resume(now) {
-            self.node.handle(now, resume, effects);
+        while self.node.may_resume(now.instant) {
+            self.node.handle(now, Input::Resume, effects);
         }
     }
 
@@ -102,22 +102,13 @@ impl Process {
         due.into_iter().chain(self.node.is_behind().then(|| now + Duration::from_micros(1))).min()
     }
 
-    /// Returns the input with which a worker does waiting work in this iteration.
-    fn next_resume(&self, now: Now) -> Option<Input> {
-        self.node
-            .worker_ids()
-            .find(|id| self.node.may_resume(*id, now.instant))
-            .map(|worker| Input::Resume { worker })
-    }
-
     /// Passes an input to the node, and reports and returns its time.
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) -> Duration {
-        let worker = self.node.worker_for(&input).unwrap_or(WorkerId::FIRST);
         let known_count = effects.len();
         let time = input_time(&input);
         self.node.handle(now, input, effects);
         let time = time + effects[known_count..].iter().map(effect_time).sum::<Duration>();
-        self.node.took(worker, time);
+        self.node.took(time);
         time
     }
 }

@@ -17,24 +17,22 @@ use shoal_protocol::peer::PeerResponse;
 use shoal_storage::{StoreDone, StoreEffect, WalEffect};
 
 use super::Pair;
-use super::storage::IoThread;
+use super::storage::StorageThread;
 
 /// A part of the hardware that does one thing at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::cluster) enum Device {
-    /// The processor of a node. All its workers share it.
+    /// The processor of a node.
     Cpu(usize),
-    Disk(usize, IoThread),
+    Disk(usize, StorageThread),
     Link(Pair),
 }
 
 /// Returns the time that a node needs to take an input, without what follows from it.
 pub(super) fn input_time(input: &Input) -> Duration {
     match input {
-        Input::Tick | Input::Resume { .. } => TICK,
-        Input::Stored { done: StoreDone::Scanned(page), .. } => {
-            INPUT + ROW / 4 * page.rows.len() as u32
-        }
+        Input::Tick | Input::Resume => TICK,
+        Input::Stored(StoreDone::Scanned(page)) => INPUT + ROW / 4 * page.rows.len() as u32,
         _ => INPUT,
     }
 }
@@ -49,7 +47,7 @@ pub(super) fn effect_time(effect: &Effect) -> Duration {
             RESPONSE + object_time(delta)
         }
         Effect::RespondToPeer { .. } => REQUEST,
-        Effect::Store { effect: StoreEffect::Wal(WalEffect::Append(record)), .. } => {
+        Effect::Store(StoreEffect::Wal(WalEffect::Append(record))) => {
             RESPONSE + object_time(&record.delta)
         }
         _ => Duration::ZERO,
@@ -92,12 +90,12 @@ fn object_time(encoded: &Bytes) -> Duration {
     BYTE * encoded.len() as u32 + ENTRY_BYTE * entries_weight as u32
 }
 
-/// Returns how long an I/O thread takes to read or write so many bytes.
-pub(super) fn disk_time(io_thread: IoThread, bytes: u64) -> Duration {
-    let megabytes_per_s = match io_thread {
-        IoThread::Rows => 6,
-        IoThread::Wal => 8,
-        IoThread::Reads => 32,
+/// Returns how long a storage thread takes to read or write so many bytes.
+pub(super) fn disk_time(thread: StorageThread, bytes: u64) -> Duration {
+    let megabytes_per_s = match thread {
+        StorageThread::Rows => 6,
+        StorageThread::Wal => 8,
+        StorageThread::Reads => 32,
     };
     Duration::from_micros(bytes / megabytes_per_s)
 }

@@ -33,10 +33,10 @@ pub(super) struct Host {
     /// Number of the current process, counted from 1.
     pub(super) boot: u32,
     pub(super) skew_ms: i64,
-    /// How far the files of each cell can be trusted after a disk failure. Here the machine
+    /// How far the files can be trusted after a disk failure. Here the machine
     /// remembers this until it loses power. A real process that is killed before it reopened its
     /// store would not know it; docs/decisions/0009 describes this gap.
-    pub(super) doubt: Vec<Doubt>,
+    pub(super) doubt: Doubt,
     /// Factor by which the disk is slower than usual.
     pub(super) slow_disk: u32,
     /// The process is suspended until then.
@@ -50,13 +50,11 @@ pub(super) struct Host {
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) node: Node,
-    /// The storage threads of each cell, by the cell's number.
-    pub(super) storage: Vec<Storage>,
+    /// The storage threads.
+    pub(super) storage: Storage,
     /// The process's monotonic clock at the beginning of the history.
     pub(super) zero: u64,
     pub(super) tick_at: Option<Instant>,
-    /// When the last message between its workers arrives.
-    pub(super) mail_at: Instant,
     /// Ticks in a row after which another one was due at once. A real host would loop.
     pub(super) vain_ticks_count: u32,
     pub(super) clients: ClientConnections,
@@ -85,7 +83,7 @@ impl Host {
 
     /// Trusts all files again. After a loss of power, reads show what is really on the disk.
     pub(super) fn trust(&mut self) {
-        self.doubt.fill(Doubt::Nothing);
+        self.doubt = Doubt::Nothing;
     }
 
     /// Returns the number of the running process; `None` if there is none.
@@ -230,7 +228,6 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
         found_alone: scenario.nodes == 1 && index == 0,
         from_snapshot: false,
         boot_nonce: 0,
-        workers_count: scenario.workers,
         allocations: None,
         data_dir: "data".into(),
         small_window_bytes: None,

@@ -7,14 +7,12 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::object::Object;
 use shoal_protocol::time::Instant;
 use shoal_storage::engine::wal::WalOptions;
-use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions, cells, damage, set_aside};
-use shoal_storage::{
-    CellId, CellPlace, Recovered, StoreDone, StoreEffect, StoreFailure, WalEffect,
-};
+use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions, damage, set_aside};
+use shoal_storage::{Recovered, StoreDone, StoreEffect, StoreFailure, WalEffect};
 
 use super::hardware::{Device, disk_time};
 use super::host::{ClientConnections, Process};
-use super::storage::{IoThread, Storage, StorageStep, appended_bytes, describe};
+use super::storage::{Storage, StorageStep, StorageThread, appended_bytes, describe};
 use super::{Event, World};
 use crate::cluster::disk::{SimDisk, Survival};
 use crate::cluster::faults::{Act, DiskAct};
@@ -117,23 +115,23 @@ impl World {
             return;
         }
         let older = self.keep_disk(node);
-        match self.open_all(node) {
+        match self.open_at_start(node) {
             Ok((storage, recovered)) => {
                 self.start(node, storage, recovered);
                 self.fail_closed(node);
                 self.has_started(node, older);
             }
             Err(error) => {
-                self.cannot_open(node, None, &error);
+                self.cannot_open(node, &error);
                 let later = self.now + self.dice.millis((50, 500));
                 self.agenda.plan(later, Event::Boot { node });
             }
         }
     }
 
-    fn start(&mut self, node: usize, storage: Vec<Storage>, recovered: Vec<Recovered>) {
+    fn start(&mut self, node: usize, storage: Storage, recovered: Recovered) {
         self.count("boots");
-        self.copies.note_start(self.id(node), &recovered[0]);
+        self.copies.note_start(self.id(node), &recovered);
         let seed = self.dice.seed();
         let zero = self.dice.below(1 << 40);
         let nonce = self.dice.number();
@@ -155,7 +153,6 @@ impl World {
                     storage,
                     zero,
                     tick_at: None,
-                    mail_at: self.now,
                     vain_ticks_count: 0,
                     clients,
                     open_calls: Default::default(),
@@ -171,55 +168,28 @@ impl World {
         }
     }
 
-    /// Opens all stores of a machine, the home store first.
-    fn open_all(&mut self, node: usize) -> Result<(Vec<Storage>, Vec<Recovered>), OpenError> {
-        let options = self.options(node, CellPlace::ALONE);
-        let dice = &mut self.dice;
-        let incarnation = || Actor::incarnation(dice.number());
-        let stores = cells::prepare(
-            &self.hosts[node].disk,
-            &options,
-            Some(self.profile.stores),
-            incarnation,
-        )?;
-        let opened: Result<Vec<_>, _> =
-            stores.iter().map(|(disk, options)| self.open(node, disk, *options)).collect();
-        match opened {
+    /// Opens the store of a machine that starts. It stays closed if the history has damaged its
+    /// rows.
+    fn open_at_start(&mut self, node: usize) -> Result<(Storage, Recovered), OpenError> {
+        let options = self.options(node);
+        match self.open(node, &options) {
+            Ok((engine, recovered)) => Ok((Storage::new(engine), recovered)),
             Err(error) if self.stale.without_rows.contains(&node) => {
-                let closed = damage::closed_stores(&stores, CellId::HOME, error)?;
-                Ok(closed
-                    .into_iter()
-                    .map(|(found, failure)| (Storage::closed(failure), found))
-                    .unzip())
+                let (recovered, failure) =
+                    damage::closed_store(&self.hosts[node].disk, &options, error)?;
+                Ok((Storage::closed(failure), recovered))
             }
-            opened => {
-                Ok(opened?.into_iter().map(|(engine, found)| (Storage::new(engine), found)).unzip())
-            }
+            Err(error) => Err(error),
         }
-    }
-
-    /// Reopens the failed store of a running machine.
-    fn open_again(
-        &mut self,
-        node: usize,
-        cell: CellId,
-    ) -> Result<(Engine<SimDisk>, Recovered), OpenError> {
-        let home = self.hosts[node].disk.clone();
-        let disk = if cell.is_home() { home } else { cells::directory(&home, cell)? };
-        let options = self.options(node, CellPlace { cell, count: self.profile.stores });
-        self.open(node, &disk, options)
     }
 
     fn open(
         &mut self,
         node: usize,
-        disk: &SimDisk,
-        options: OpenOptions,
+        options: &OpenOptions,
     ) -> Result<(Engine<SimDisk>, Recovered), OpenError> {
-        let cell = usize::from(options.place.cell.0);
-        let doubt = self.hosts[node].doubt[cell];
-        let (engine, recovered) = Engine::open(disk, &OpenOptions { doubt, ..options })?;
-        self.hosts[node].doubt[cell] = Doubt::Nothing;
+        let (engine, recovered) = Engine::open(&self.hosts[node].disk, options)?;
+        self.hosts[node].doubt = Doubt::Nothing;
         if recovered.damaged_records > 0 && !self.stale.without_wal.contains(&options.node) {
             self.find(
                 "no damage",
@@ -229,12 +199,11 @@ impl World {
         Ok((engine, recovered))
     }
 
-    fn options(&mut self, node: usize, place: CellPlace) -> OpenOptions {
+    fn options(&mut self, node: usize) -> OpenOptions {
         let host = &self.hosts[node];
         OpenOptions {
             node: host.config.node,
             cluster: Some(host.config.cluster),
-            place,
             incarnation: Actor::incarnation(self.dice.number()),
             cache_bytes: CACHE_BYTES,
             wal: WalOptions {
@@ -254,12 +223,12 @@ impl World {
             },
             // Histories with small memtables have short feeds, too.
             feed_bytes_min: (host.config.limits.storage.bytes / 4) as u64,
-            doubt: host.doubt[usize::from(place.cell.0)],
+            doubt: host.doubt,
             file_bytes_max: self.profile.file_bytes_max,
         }
     }
 
-    fn cannot_open(&mut self, node: usize, cell: Option<CellId>, error: &OpenError) {
+    fn cannot_open(&mut self, node: usize, error: &OpenError) {
         let text = error.to_string();
         self.trace_event(node, "cannot open", text.as_bytes(), || text.clone());
         self.count("opens failed");
@@ -269,11 +238,7 @@ impl World {
             self.hosts[node].disk = self.hosts[node].disk.crash(survival, seed);
             self.hosts[node].trust();
         } else if let OpenError::Disk(failure) = error {
-            // At a start the error does not name the store, so all stores are in doubt.
-            let all = CellPlace::all(self.profile.stores).map(|place| place.cell);
-            for cell in all.filter(|one| cell.is_none_or(|cell| cell == *one)) {
-                self.doubt(node, cell, failure);
-            }
+            self.doubt(node, failure);
         } else {
             self.find("no damage", format!("node {node} cannot open its store: {error}"));
         }
@@ -291,8 +256,8 @@ impl World {
         self.shadows.retain(|(of, _), _| *of != node);
     }
 
-    fn doubt(&mut self, node: usize, cell: CellId, failure: &StoreFailure) {
-        let doubt = &mut self.hosts[node].doubt[usize::from(cell.0)];
+    fn doubt(&mut self, node: usize, failure: &StoreFailure) {
+        let doubt = &mut self.hosts[node].doubt;
         *doubt = failure.doubt().max(*doubt);
     }
 
@@ -320,8 +285,8 @@ impl World {
     }
 
     /// Gives an effect to the storage threads.
-    pub(super) fn push_storage(&mut self, node: usize, cell: CellId, effect: StoreEffect) {
-        self.note_copies(node, cell, &effect);
+    pub(super) fn push_storage(&mut self, node: usize, effect: StoreEffect) {
+        self.note_copies(node, &effect);
         let boot = self.hosts[node].boot;
         if self.mutant == Some(Mutant::AckBeforeSync)
             && let StoreEffect::Wal(WalEffect::Append(record)) = &effect
@@ -329,7 +294,7 @@ impl World {
             let done = StoreDone::Synced { through: record.lsn, wal_end: 0 };
             self.agenda.plan(
                 self.now,
-                Event::Storage { node, boot, cell, step: StorageStep::Done(Box::new(done)) },
+                Event::Storage { node, boot, step: StorageStep::Done(Box::new(done)) },
             );
         }
         if matches!(self.mutant, Some(Mutant::SkipCovered | Mutant::LimitInMerge))
@@ -339,80 +304,77 @@ impl World {
             self.shadows.entry((node, record.key.place())).or_default().merge_into(&applied);
         }
 
-        let Some(io_thread) = IoThread::of(&effect) else {
-            self.plan_storage(node, cell, REOPEN_US, StorageStep::Reopen);
+        let Some(thread) = StorageThread::of(&effect) else {
+            self.plan_storage(node, REOPEN_US, StorageStep::Reopen);
             return;
         };
         let Some(process) = &mut self.hosts[node].process else { return };
-        let storage = &mut process.storage[usize::from(cell.0)];
+        let storage = &mut process.storage;
         if storage.engine.is_none() {
             return;
         }
 
         // If reads have no thread of their own, the WAL's thread does them.
-        let io_thread = if io_thread == IoThread::Reads && !self.profile.storage.has_reader {
-            IoThread::Wal
+        let thread = if thread == StorageThread::Reads && !self.profile.storage.has_reader {
+            StorageThread::Wal
         } else {
-            io_thread
+            thread
         };
-        let queue = storage.io_thread(io_thread);
+        let queue = storage.thread(thread);
         queue.effects.push(effect);
         if !std::mem::replace(&mut queue.is_working, true) {
-            self.plan_storage(node, cell, self.io_us(io_thread), StorageStep::Work(io_thread));
+            self.plan_storage(node, self.io_us(thread), StorageStep::Work(thread));
         }
     }
 
-    fn io_us(&self, io_thread: IoThread) -> (u64, u64) {
-        match io_thread {
-            IoThread::Wal | IoThread::Rows => self.profile.storage.write_us,
-            IoThread::Reads => self.profile.storage.read_us,
+    fn io_us(&self, thread: StorageThread) -> (u64, u64) {
+        match thread {
+            StorageThread::Wal | StorageThread::Rows => self.profile.storage.write_us,
+            StorageThread::Reads => self.profile.storage.read_us,
         }
     }
 
-    fn plan_storage(&mut self, node: usize, cell: CellId, after_us: (u64, u64), step: StorageStep) {
+    fn plan_storage(&mut self, node: usize, after_us: (u64, u64), step: StorageStep) {
         let time = self.dice.micros(after_us).saturating_mul(self.hosts[node].slow_disk);
         let at = match step {
-            StorageStep::Work(io_thread) if self.is_timed => {
-                self.occupy(Device::Disk(node, io_thread), Duration::ZERO)
+            StorageStep::Work(thread) if self.is_timed => {
+                self.occupy(Device::Disk(node, thread), Duration::ZERO)
             }
             _ => self.now,
         };
         let at = at + time.min(STORAGE_MAX);
         let boot = self.hosts[node].boot;
-        self.agenda.plan(at, Event::Storage { node, boot, cell, step });
+        self.agenda.plan(at, Event::Storage { node, boot, step });
     }
 
     /// Performs the next step of a running node's storage threads.
-    pub(super) fn storage_step(&mut self, node: usize, cell: CellId, step: StorageStep) {
+    pub(super) fn storage_step(&mut self, node: usize, step: StorageStep) {
         match step {
-            StorageStep::Work(io_thread) => self.work(node, cell, io_thread),
+            StorageStep::Work(thread) => self.work(node, thread),
             StorageStep::End(ending) => self.perform_ending(node, ending),
-            StorageStep::Reopen => self.reopen(node, cell),
+            StorageStep::Reopen => self.reopen(node),
             StorageStep::Done(done) => {
-                let text = format!("{} {}", cell.0, describe(&done));
+                let text = describe(&done);
                 self.trace_event(node, "stored", text.as_bytes(), || text.clone());
                 if matches!(*done, StoreDone::Failed(_)) {
                     self.count("storage failures");
-                    if self.profile.stores > 1 {
-                        self.count("failures of one store of several");
-                    }
                 }
                 if matches!(*done, StoreDone::Flushed { .. }) {
                     self.count("flushes");
                 }
-                self.note_synced_copies(node, cell, &done);
-                self.feed(node, Input::Stored { cell, done: *done });
+                self.note_synced_copies(node, &done);
+                self.feed(node, Input::Stored(*done));
             }
         }
     }
 
-    fn work(&mut self, node: usize, cell: CellId, io_thread: IoThread) {
+    fn work(&mut self, node: usize, thread: StorageThread) {
         let all = self.dice.percent(80);
         let disk = self.disk(node);
         let Some(process) = &mut self.hosts[node].process else { return };
-        let storage = &mut process.storage[usize::from(cell.0)];
-        let queue = storage.io_thread(io_thread);
-        if io_thread == IoThread::Reads && !all {
+        let storage = &mut process.storage;
+        let queue = storage.thread(thread);
+        if thread == StorageThread::Reads && !all {
             queue.effects = self.dice.shuffled(std::mem::take(&mut queue.effects));
         }
         let count =
@@ -425,44 +387,42 @@ impl World {
         // The WAL counts by its records: a node that has run for a while recycles segments, and
         // fills none with zeros.
         let moved_bytes =
-            || if io_thread == IoThread::Reads { disk.read_bytes() } else { disk.usage().bytes };
+            || if thread == StorageThread::Reads { disk.read_bytes() } else { disk.usage().bytes };
         let before = moved_bytes();
         let appended = batch.iter().map(appended_bytes).sum();
         let done = storage.engine.as_mut().map(|engine| engine.perform(batch)).unwrap_or_default();
         let time = disk_time(
-            io_thread,
-            if io_thread == IoThread::Wal { appended } else { moved_bytes() - before },
+            thread,
+            if thread == StorageThread::Wal { appended } else { moved_bytes() - before },
         );
         let end =
-            if self.is_timed { self.occupy(Device::Disk(node, io_thread), time) } else { self.now };
+            if self.is_timed { self.occupy(Device::Disk(node, thread), time) } else { self.now };
         if again {
-            self.plan_storage(node, cell, self.io_us(io_thread), StorageStep::Work(io_thread));
+            self.plan_storage(node, self.io_us(thread), StorageStep::Work(thread));
         }
-        self.done(node, cell, done, end);
+        self.done(node, done, end);
     }
 
     /// Plans when the node hears of work that lasts until `end`. If the disk lost power meanwhile,
     /// the machine ends.
-    fn done(&mut self, node: usize, cell: CellId, done: Vec<StoreDone>, end: Instant) {
+    fn done(&mut self, node: usize, done: Vec<StoreDone>, end: Instant) {
         if self.hosts[node].disk.is_dead() {
             return self.lose_power(node);
         }
         for done in done {
             if let StoreDone::Failed(failure) = &done {
-                self.doubt(node, cell, failure);
+                self.doubt(node, failure);
             }
             let earliest = end + self.dice.micros(self.profile.storage.done_us);
             let boot = self.hosts[node].boot;
             let Some(process) = &mut self.hosts[node].process else { return };
-            let storage = &mut process.storage[usize::from(cell.0)];
+            let storage = &mut process.storage;
             let at = storage.done_at(&done, earliest);
             if matches!(done, StoreDone::Failed(_)) {
                 storage.bury();
             }
-            self.agenda.plan(
-                at,
-                Event::Storage { node, boot, cell, step: StorageStep::Done(Box::new(done)) },
-            );
+            self.agenda
+                .plan(at, Event::Storage { node, boot, step: StorageStep::Done(Box::new(done)) });
         }
     }
 
@@ -474,21 +434,22 @@ impl World {
         self.agenda.plan(later, Event::Boot { node });
     }
 
-    fn reopen(&mut self, node: usize, cell: CellId) {
+    fn reopen(&mut self, node: usize) {
         if self.hosts[node]
             .process
             .as_ref()
-            .is_some_and(|process| process.storage[0].closed_by.is_some())
+            .is_some_and(|process| process.storage.closed_by.is_some())
         {
             return;
         }
-        match self.open_again(node, cell) {
+        let options = self.options(node);
+        match self.open(node, &options) {
             Ok((engine, recovered)) => {
                 if let Some(process) = &mut self.hosts[node].process {
-                    process.storage[usize::from(cell.0)] = Storage::new(engine);
+                    process.storage = Storage::new(engine);
                 }
                 let done = StoreDone::Reopened(Box::new(recovered));
-                self.storage_step(node, cell, StorageStep::Done(Box::new(done)));
+                self.storage_step(node, StorageStep::Done(Box::new(done)));
             }
             Err(_) if self.hosts[node].disk.is_dead() => self.lose_power(node),
             Err(error) => {
@@ -497,12 +458,11 @@ impl World {
                 {
                     return self.storage_step(
                         node,
-                        cell,
                         StorageStep::Done(Box::new(StoreDone::Failed(failure))),
                     );
                 }
-                self.cannot_open(node, Some(cell), &error);
-                self.plan_storage(node, cell, REOPEN_US, StorageStep::Reopen);
+                self.cannot_open(node, &error);
+                self.plan_storage(node, REOPEN_US, StorageStep::Reopen);
             }
         }
     }

@@ -15,8 +15,8 @@ use shoal_core::replica::process_actor;
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::object::Object;
 use shoal_protocol::time::Instant;
+use shoal_storage::StoreDone;
 use shoal_storage::engine::{Disk, set_aside};
-use shoal_storage::{CellId, StoreDone};
 
 use super::storage::StorageStep;
 use super::{Event, World};
@@ -131,7 +131,7 @@ impl World {
     pub(super) fn plan_ending(&mut self, node: usize, ending: Ending) {
         let boot = self.hosts[node].boot;
         let step = StorageStep::End(ending);
-        self.agenda.plan(self.now, Event::Storage { node, boot, cell: CellId::HOME, step });
+        self.agenda.plan(self.now, Event::Storage { node, boot, step });
     }
 
     /// Restarts a node without its files. If its disk has no room, a supervisor starts it again as
@@ -188,16 +188,14 @@ impl World {
             .expect("the script has planned no other fault of this disk");
     }
 
-    /// Tells a node that has just started of its stores that stay closed.
+    /// Tells a node that has just started if its store stays closed.
     pub(super) fn fail_closed(&mut self, node: usize) {
         let (boot, Some(process)) = (self.hosts[node].boot, &self.hosts[node].process) else {
             return;
         };
-        for (cell, storage) in (0..).map(CellId).zip(&process.storage) {
-            if let Some(failure) = storage.closed_by.clone() {
-                let step = StorageStep::Done(Box::new(StoreDone::Failed(failure)));
-                self.agenda.plan(self.now, Event::Storage { node, boot, cell, step });
-            }
+        if let Some(failure) = process.storage.closed_by.clone() {
+            let step = StorageStep::Done(Box::new(StoreDone::Failed(failure)));
+            self.agenda.plan(self.now, Event::Storage { node, boot, step });
         }
     }
 

@@ -1,6 +1,6 @@
-//! The storage threads of one cell, in virtual time.
+//! The storage threads of one node, in virtual time.
 //!
-//! Shape: each I/O thread of the real engine has its own queue, and performs all or some of its
+//! Shape: each storage thread of the real engine has its own queue, and performs all or some of its
 //! effects at once (group commit). Completions of one kind arrive in order. Reads, and completions
 //! of different kinds, can overtake each other, as the contract of `StoreEffect` allows. `Failed`
 //! is the last completion of its engine.
@@ -16,27 +16,27 @@ use shoal_storage::{
 
 use crate::cluster::disk::SimDisk;
 
-/// The engine of one cell, and the queues of its I/O threads.
+/// The engine of one node, and the queues of its storage threads.
 #[derive(Debug, Default)]
 pub(super) struct Storage {
     /// `None` from a failure until it is reopened.
     pub(super) engine: Option<Engine<SimDisk>>,
     /// The failure of a store that this process never opens.
     pub(super) closed_by: Option<StoreFailure>,
-    io_threads: [IoQueue; 3],
+    threads_of: [IoQueue; 3],
     last_done: BTreeMap<u8, Instant>,
 }
 
-/// An I/O thread of the engine.
+/// An storage thread of the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::cluster) enum IoThread {
+pub(in crate::cluster) enum StorageThread {
     Wal,
     Rows,
     Reads,
 }
 
-impl IoThread {
-    /// Returns the I/O thread that performs this effect; `None` for a reopening.
+impl StorageThread {
+    /// Returns the storage thread that performs this effect; `None` for a reopening.
     pub(super) fn of(effect: &StoreEffect) -> Option<Self> {
         match effect {
             StoreEffect::Wal(_) => Some(Self::Wal),
@@ -47,7 +47,7 @@ impl IoThread {
     }
 }
 
-/// The queue of one I/O thread.
+/// The queue of one storage thread.
 #[derive(Debug, Default)]
 pub(super) struct IoQueue {
     pub(super) effects: Vec<StoreEffect>,
@@ -57,8 +57,8 @@ pub(super) struct IoQueue {
 /// A step of the storage threads.
 #[derive(Debug)]
 pub(super) enum StorageStep {
-    /// An I/O thread performs effects from its queue.
-    Work(IoThread),
+    /// An storage thread performs effects from its queue.
+    Work(StorageThread),
     /// The node receives a completion.
     Done(Box<StoreDone>),
     /// The engine is opened again.
@@ -76,15 +76,15 @@ impl Storage {
         Self { closed_by: Some(failure), ..Self::default() }
     }
 
-    /// Returns the queue of an I/O thread.
-    pub(super) fn io_thread(&mut self, io_thread: IoThread) -> &mut IoQueue {
-        &mut self.io_threads[io_thread as usize]
+    /// Returns the queue of a storage thread.
+    pub(super) fn thread(&mut self, thread: StorageThread) -> &mut IoQueue {
+        &mut self.threads_of[thread as usize]
     }
 
     /// Removes the failed engine and its queues.
     pub(super) fn bury(&mut self) {
         self.engine = None;
-        self.io_threads = Default::default();
+        self.threads_of = Default::default();
     }
 
     /// Returns when the node receives this completion: at `earliest`, or later to keep the order.

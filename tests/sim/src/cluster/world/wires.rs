@@ -337,7 +337,7 @@ impl World {
                 return;
             }
             let response = codec::decode(&bytes).expect("a response survives the codec");
-            if matches!(response, PeerResponse::Processes { .. }) {
+            if matches!(response, PeerResponse::Process { .. }) {
                 self.has_seen(from, to);
             }
             self.feed(to, Input::PeerResponse { from: node, request, response });
@@ -351,10 +351,8 @@ impl World {
             self.forge_view(to, &mut call);
             match self.mutated(to, &call.request) {
                 Some(response) => self.send_response(to, LinkId(epoch), request, response),
-                None => self.receive(
-                    to,
-                    Input::PeerCall { link: LinkId(epoch), from: node, request, call },
-                ),
+                None => self
+                    .feed(to, Input::PeerCall { link: LinkId(epoch), from: node, request, call }),
             }
         }
     }
@@ -449,7 +447,7 @@ const fn is_repair(request: &PeerRequest) -> bool {
 
 fn applied() -> PeerResponse {
     let store = StoreGeneration { generation: 0, incarnation: Actor(1), refill: RefillCount(0) };
-    PeerResponse::Applied(Applied { store, cell: 0, lsn: Lsn(0), known: Vec::new() })
+    PeerResponse::Applied(Applied { store, lsn: Lsn(0), known: Vec::new() })
 }
 
 /// The link of all probes. No connection has this number.

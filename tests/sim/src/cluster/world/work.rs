@@ -10,8 +10,6 @@ pub struct Work {
     pub messages: u64,
     /// Bytes of these messages, without frames.
     pub message_bytes: u64,
-    /// Number of messages between the event loops of a node.
-    pub mail: u64,
     /// Number of allocations while nodes handled inputs.
     pub allocations: u64,
     /// Returns the number of allocations of this process so far; always 0 if the caller does not
@@ -21,7 +19,7 @@ pub struct Work {
 
 impl Default for Work {
     fn default() -> Self {
-        Self { messages: 0, message_bytes: 0, mail: 0, allocations: 0, allocations_count: || 0 }
+        Self { messages: 0, message_bytes: 0, allocations: 0, allocations_count: || 0 }
     }
 }
 

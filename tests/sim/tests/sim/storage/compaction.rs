@@ -138,7 +138,7 @@ impl Files {
 
     fn sweep(&mut self) -> Compaction {
         self.second += 1;
-        self.rig.store.sweep(Instant(self.second * 1_000_000), None, true, &mut self.rig.out);
+        self.rig.store.sweep(Instant(self.second * 1_000_000), None, &mut self.rig.out);
         self.rig.settle();
         self.rig.store.row_stats().compaction
     }

@@ -10,7 +10,7 @@ use shoal_sim::storage::{
     History, KEYS_COUNT, LWW, Rig, SIBLINGS, below, key, options, random, workload,
 };
 use shoal_storage::engine::wal::BLOCK_BYTES;
-use shoal_storage::engine::{Disk, Doubt, Engine, IoThread, OpenError, OpenOptions};
+use shoal_storage::engine::{Disk, Doubt, Engine, OpenError, OpenOptions, StorageThread};
 use shoal_storage::{RowKey, StoreDone, StoreEvent, StoreFailure};
 use shoal_testkit::tier;
 

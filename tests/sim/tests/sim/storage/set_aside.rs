@@ -1,4 +1,4 @@
-//! Setting the files of all stores aside, and reading them afterwards.
+//! Setting the files of a store aside, and reading them afterwards.
 
 use std::ops::ControlFlow;
 
@@ -6,24 +6,21 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::object::Operation;
 use shoal_sim::cluster::disk::{SimDisk, Space, Survival};
 use shoal_sim::storage::{History, Rig, key, options};
-use shoal_storage::engine::cells::prepare;
 use shoal_storage::engine::inspect::StoppedStore;
-use shoal_storage::engine::{Disk, Engine, OpenError, damage, set_aside};
+use shoal_storage::engine::{Disk, Engine, OpenError, OpenOptions, damage, set_aside};
 use shoal_storage::{StoreDone, StoreEffect, StoreFailure};
 
-/// Opens all stores. Returns their incarnations; new stores get `fresh`.
-fn start(disk: &SimDisk, count: Option<u8>, fresh: u64) -> Result<Vec<Actor>, OpenError> {
-    let stores = prepare(disk, &options(), count, || Actor(fresh))?;
-    stores
-        .iter()
-        .map(|(disk, options)| Ok(Engine::open(disk, options)?.1.leases.incarnation))
-        .collect()
+/// Opens the store, and returns its incarnation. A new store gets `fresh`.
+fn start(disk: &SimDisk, fresh: u64) -> Result<Actor, OpenError> {
+    let (_, recovered) =
+        Engine::open(disk, &OpenOptions { incarnation: Actor(fresh), ..options() })?;
+    Ok(recovered.leases.incarnation)
 }
 
 #[test]
-fn after_a_crash_all_stores_are_set_aside_or_none() {
+fn after_a_crash_all_files_are_set_aside_or_none() {
     let original = SimDisk::default();
-    start(&original, Some(2), 1).unwrap();
+    start(&original, 1).unwrap();
     let files: Vec<_> = original
         .files()
         .into_iter()
@@ -35,16 +32,15 @@ fn after_a_crash_all_stores_are_set_aside_or_none() {
         let disk = original.copy();
         disk.crash_at(disk.operations() + point);
         let is_decided = set_aside::begin(&disk, None).is_ok();
-        _ = start(&disk, None, 2);
+        _ = start(&disk, 2);
 
         let disk = disk.crash(Survival::Nothing, point);
-        let stores = start(&disk, None, 2).unwrap();
-        has_moved = is_decided || stores[0] == Actor(2);
-        assert_eq!(stores, [Actor(1 + u64::from(has_moved)); 2], "power loss at {point}");
+        let store = start(&disk, 2).unwrap();
+        has_moved = is_decided || store == Actor(2);
+        assert_eq!(store, Actor(1 + u64::from(has_moved)), "power loss at {point}");
         for (name, _) in files.iter().filter(|_| has_moved) {
-            let (store, file) = name.split_at(name.find('/').map_or(0, |at| at + 1));
             assert!(
-                disk.bytes(&format!("{store}set-aside-1/{file}")) == original.bytes(name),
+                disk.bytes(&format!("set-aside-1/{name}")) == original.bytes(name),
                 "{name} at {point}"
             );
         }
@@ -55,15 +51,15 @@ fn after_a_crash_all_stores_are_set_aside_or_none() {
 #[test]
 fn files_are_set_aside_only_with_room_for_a_second_copy_and_never_over_earlier_ones() {
     let disk = SimDisk::default();
-    start(&disk, None, 1).unwrap();
+    start(&disk, 1).unwrap();
     disk.set_space(Space::Reserve(0));
     assert!(matches!(set_aside::begin(&disk, Some(0)), Err(OpenError::NoRoom { .. })));
     disk.set_space(Space::Enough);
-    assert_eq!(start(&disk, None, 2).unwrap(), [Actor(1)]);
+    assert_eq!(start(&disk, 2).unwrap(), Actor(1));
 
     for fresh in [2, 3] {
         set_aside::begin(&disk, Some(0)).unwrap();
-        assert_eq!(start(&disk, None, fresh).unwrap(), [Actor(fresh)]);
+        assert_eq!(start(&disk, fresh).unwrap(), Actor(fresh));
     }
     assert_eq!(set_aside::numbers(&disk).unwrap(), [1, 2]);
 }
@@ -86,7 +82,7 @@ fn an_export_joins_the_rows_with_the_write_ahead_log() {
 
     let disk = disk.copy();
     set_aside::begin(&disk, None).unwrap();
-    start(&disk, None, 2).unwrap();
+    start(&disk, 2).unwrap();
     let files = disk.directory(&set_aside::name(1)).unwrap();
     let store = StoppedStore::open(&files).unwrap();
     for (place, object) in written {

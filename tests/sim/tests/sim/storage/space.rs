@@ -5,7 +5,7 @@ use shoal_protocol::id::{Actor, Lsn};
 use shoal_protocol::object::Object;
 use shoal_sim::cluster::disk::{SimDisk, Space};
 use shoal_sim::storage::{Rig, key, options};
-use shoal_storage::engine::{Engine, IoThread, OpenOptions};
+use shoal_storage::engine::{Engine, OpenOptions, StorageThread};
 use shoal_storage::{DiskSpace, StoreDone, StoreEffect, WalEffect, WalRecord};
 
 #[test]

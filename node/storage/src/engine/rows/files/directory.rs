@@ -1,5 +1,5 @@
 //! The directory of a store, as its rows files use it. The trait keeps the type of the disk out of
-//! the I/O threads.
+//! the storage threads.
 
 use std::fmt::Debug;
 
@@ -76,7 +76,7 @@ impl<D: Disk> RowsDirectory for DiskDirectory<D> {
         cache_bytes: usize,
         doubt: Doubt,
     ) -> Result<RowsFile, OpenError> {
-        damage::LAST_FILE.set(Some((self.options.place.cell, number)));
+        damage::LAST_FILE.set(Some(number));
         let name = file_name(number);
         let database =
             open_file(&self.disk, &OpenOptions { cache_bytes, doubt, ..self.options }, &name)?;

@@ -64,7 +64,7 @@ impl RowsFiles {
         }
 
         let (listed_at, lap, compactor) = Default::default();
-        let reader = FilesReader::new(options.place.cell, doubts);
+        let reader = FilesReader::new(doubts);
         let directory = Box::new(directory);
         let mut rows = Self {
             files,

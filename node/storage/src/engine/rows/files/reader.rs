@@ -7,7 +7,6 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 use shoal_protocol::healing::Amount;
 use shoal_protocol::id::Partition;
 
-use crate::cell::CellId;
 use crate::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::engine::rows::RowsReader;
 use crate::engine::rows::snapshot::Snapshot;
@@ -24,7 +23,6 @@ use super::{RowsFile, ordinal};
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct FilesReader {
     shown: Arc<RwLock<ShownFiles>>,
-    cell: CellId,
     doubts: FileDoubts,
 }
 
@@ -46,8 +44,8 @@ struct ShownFile<T> {
 }
 
 impl FilesReader {
-    pub(super) fn new(cell: CellId, doubts: FileDoubts) -> Self {
-        Self { shown: Arc::default(), cell, doubts }
+    pub(super) fn new(doubts: FileDoubts) -> Self {
+        Self { shown: Arc::default(), doubts }
     }
 
     /// Runs `work` on the last commit of the file that holds `partition`.
@@ -150,7 +148,7 @@ impl FilesReader {
         number: u64,
         work: impl FnOnce() -> Result<T, StoreFailure>,
     ) -> Result<T, StoreFailure> {
-        damage::LAST_FILE.set(Some((self.cell, number)));
+        damage::LAST_FILE.set(Some(number));
         guarded(work).inspect_err(|failure| {
             if failure.doubt() == Doubt::Pages {
                 self.doubts.raise(&file_name(number), Doubt::Pages);

@@ -179,7 +179,7 @@ impl IndexedStore {
     fn sweep(&mut self, count: usize) {
         for _ in 0..count {
             self.now.0 += 1_000_000;
-            self.store.sweep(self.now, None, false, &mut self.out);
+            self.store.sweep(self.now, None, &mut self.out);
             self.settle();
         }
     }

@@ -1,0 +1,109 @@
+//! Grants sessions to clients, and checks those that they bring.
+//!
+//! Source: docs/design/data-model.md#actors.
+
+use constant_time_eq::constant_time_eq_16;
+use rand_core::Rng;
+use shoal_protocol::client::{ClientHello, PROTOCOL_VERSIONS, SessionGrant, Welcome};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::feature::Features;
+use shoal_protocol::id::Actor;
+use shoal_protocol::time::{Day, Now};
+
+use crate::cluster::metadata::SessionKey;
+use crate::coordinator::session_lives;
+use crate::node::{Node, Principal};
+
+impl Node {
+    /// Responds to a client's hello: confirms the session that it names, or grants a new one.
+    ///
+    /// # Errors
+    /// If there is no common protocol version, and for the reasons given at `check_session`.
+    pub fn welcome(
+        &mut self,
+        now: Now,
+        hello: &ClientHello,
+        principal: &Principal,
+    ) -> Result<Welcome, RequestError> {
+        let low = hello.versions.0.max(PROTOCOL_VERSIONS.0);
+        let high = hello.versions.1.min(PROTOCOL_VERSIONS.1);
+        if low > high {
+            return Err(RequestError::Incompatible {
+                reason: format!(
+                    "this node supports protocol versions {PROTOCOL_VERSIONS:?}, the client \
+                     {:?}; upgrade the older one",
+                    hello.versions
+                ),
+            });
+        }
+
+        let session = match hello.session {
+            Some(brought) => self.check_session(now, brought, principal).map(|()| brought)?,
+            None => self.grant_session(now, principal)?,
+        };
+        Ok(Welcome {
+            version: high,
+            cluster: self.config.cluster,
+            node: self.config.node,
+            session,
+            wall: now.wall,
+            features: Features::OWN,
+            region: self.cluster.metadata.region().to_owned(),
+        })
+    }
+
+    /// Checks the session that a caller has brought.
+    ///
+    /// # Errors
+    /// If the session belongs to another cluster or another principal, if its operations are no
+    /// longer accepted, or if this node does not serve yet.
+    pub fn check_session(
+        &self,
+        now: Now,
+        grant: SessionGrant,
+        principal: &Principal,
+    ) -> Result<(), RequestError> {
+        let (key, today) = self.session_key(now)?;
+        if !constant_time_eq_16(&grant.mac, &mac(&key, grant.actor, principal)) {
+            // A client that has only lost its token must keep its session, and the writes that it
+            // has bound.
+            let is_anonymous = principal.rights.is_anonymous();
+            return Err(if is_anonymous {
+                RequestError::token_needed()
+            } else {
+                RequestError::SessionExpired
+            });
+        }
+        // After its last day of minting, a session can still repeat the operations that it bound
+        // before.
+        session_lives(grant.actor, today)
+    }
+
+    /// Grants a new session.
+    ///
+    /// # Errors
+    /// If this node does not serve yet.
+    pub fn grant_session(
+        &mut self,
+        now: Now,
+        principal: &Principal,
+    ) -> Result<SessionGrant, RequestError> {
+        let (key, today) = self.session_key(now)?;
+        let actor = Actor::session(today.plus(Actor::BIND_DAYS).0, self.rng.next_u64());
+        let lag_days = Day::of(now.wall).0.saturating_sub(today.0);
+        Ok(SessionGrant { actor, mac: mac(&key, actor, principal), lag_days })
+    }
+
+    /// Returns the key that proves sessions, and the present day.
+    fn session_key(&self, now: Now) -> Result<(SessionKey, Day), RequestError> {
+        let keys = self.cluster.metadata.keys().ok_or_else(|| self.not_serving())?;
+        Ok((keys.session, self.cluster.calendar(now.instant).day_at(now.wall)))
+    }
+}
+
+/// Returns the proof that this cluster granted a session to a principal of this name.
+fn mac(key: &SessionKey, actor: Actor, principal: &Principal) -> [u8; 16] {
+    let mut hasher = blake3::Hasher::new_keyed(&key.0);
+    let hash = hasher.update(&actor.0.to_be_bytes()).update(principal.name.as_bytes()).finalize();
+    *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
+}

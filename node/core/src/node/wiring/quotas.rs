@@ -1,0 +1,258 @@
+//! Connects storage quotas with the cluster metadata, the store and other nodes.
+//!
+//! Shape: once a second, the node continues its rounds of measurements, and its search for
+//! collections that were large before it started or their pattern was set. Without quotas it does
+//! neither.
+//! Source: docs/design/quotas.md.
+
+use std::time::Duration;
+
+use shoal_protocol::id::NodeId;
+use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal};
+use shoal_protocol::quota::{SubtreeBytes, UsageRequest};
+use shoal_protocol::sorted::SortedMap;
+use shoal_protocol::time::Instant;
+use shoal_storage::{UsageSearch, UsageSum, UsageTask};
+
+use crate::cluster::quotas::{KeyspaceQuotas, ROUND_DEADLINE, UsageRounds};
+use crate::cluster::ring::partitions;
+use crate::node::peers::calls::{CallId, Owner};
+use crate::node::{Effect, Node, PeerTag};
+
+#[derive(Debug, Default)]
+pub(crate) struct Measuring {
+    pub(crate) next_at: Option<Instant>,
+    rounds: UsageRounds,
+    tasks_count: u64,
+    /// The request of each node that the store works on.
+    served: SortedMap<NodeId, ServedUsage>,
+    /// The search, and when its next step is due.
+    search: Option<(UsageSearch, Instant)>,
+}
+
+#[derive(Debug)]
+struct ServedUsage {
+    id: u64,
+    /// `None` for this node's own round.
+    peer: Option<PeerTag>,
+    deadline: Instant,
+}
+
+impl Node {
+    /// Takes the limits from the durable cluster metadata.
+    pub(crate) fn follow_quotas(&mut self, now: Instant) {
+        let metadata = &self.cluster.metadata;
+        let all = metadata.keyspaces().values().map(|info| {
+            (
+                info.id,
+                KeyspaceQuotas {
+                    name: info.name.clone(),
+                    class: info.spec.class,
+                    is_lww: info.spec.conflict().is_lww(),
+                    limits: metadata.state().quotas(info.id),
+                },
+            )
+        });
+        let before = self.cluster.quotas.patterns();
+        if !self
+            .cluster
+            .quotas
+            .set_limits(now, all.filter(|(_, one)| !one.limits.is_empty()).collect())
+        {
+            return;
+        }
+        self.measuring.next_at = Some(now);
+        self.replica.quotas = self.cluster.quotas.clone();
+        self.replica.store_mut().flush_soon();
+        if self.cluster.quotas.patterns() != before {
+            self.begin_search(now);
+        }
+    }
+
+    /// Does the work that is due.
+    pub(crate) fn advance_quotas(&mut self, now: Instant, out: &mut Vec<Effect>) {
+        if self.measuring.next_at.is_none_or(|at| now < at) {
+            return;
+        }
+        let late = self.measuring.served.take_if(|_, served| served.deadline <= now);
+        for (_, served) in late {
+            self.respond_with_usage(now, served.peer, None, out);
+        }
+        let is_idle = self.cluster.quotas.is_empty() && self.measuring.served.is_empty();
+        self.measuring.next_at = (!is_idle).then_some(now + PERIOD);
+
+        let cluster = &self.cluster;
+        // During a rebalancing, only the old replicas are known to have the rows. Those of this
+        // region come first.
+        let replicas = |partition| {
+            let ring = cluster.rings.as_ref().and_then(|rings| rings.iter().last());
+            let own = ring.map_or(&[][..], |ring| {
+                ring.own_set(partition, cluster.metadata.region()).primaries
+            });
+            let all = ring.into_iter().flat_map(|ring| &ring.preference(partition).primaries);
+            let owners = own.iter().chain(all.filter(|node| !own.contains(*node))).copied();
+            owners
+                .filter(|node| {
+                    cluster.peers.alive.contains(node) && !cluster.replaced.contains_key(node)
+                })
+                .collect()
+        };
+        for (to, request) in
+            self.measuring.rounds.begin(now, &cluster.quotas, &cluster.peers.alive, replicas)
+        {
+            if to == self.config.node {
+                self.serve_usage(now, None, &UsageRequest { totals: Vec::new(), ..request }, out);
+            } else {
+                let id =
+                    CallId { owner: Owner::Quotas, number: self.measuring.rounds.number }.into();
+                out.push(self.call(
+                    to,
+                    id,
+                    ROUND_DEADLINE,
+                    PeerRequest::Node(NodeRequest::Usage(Box::new(request))),
+                ));
+            }
+        }
+
+        let may_search = !self.cluster.quotas.has_backlog();
+        if let Some((search, at)) = &mut self.measuring.search
+            && may_search
+            && *at <= now
+        {
+            // A failure of the store loses the step.
+            *at = now + 6 * ROUND_DEADLINE;
+            let task = UsageTask::Search(search.clone());
+            self.measure(task, out);
+        }
+    }
+
+    /// Lets the store make one step of a measurement.
+    fn measure(&mut self, task: UsageTask, out: &mut Vec<Effect>) {
+        self.run_store(out, |store, effects| store.measure(task, effects));
+    }
+
+    /// Lets the store do this node's part of a round.
+    pub(crate) fn serve_usage(
+        &mut self,
+        now: Instant,
+        peer: Option<PeerTag>,
+        request: &UsageRequest,
+        out: &mut Vec<Effect>,
+    ) {
+        self.cluster.quotas.note_totals(now, &request.totals);
+        let from = peer.map_or(self.config.node, |peer| peer.from);
+        if let Some(earlier) = self.measuring.served.remove(&from).and_then(|served| served.peer) {
+            self.respond_with_usage(now, Some(earlier), None, out);
+        }
+
+        let mut left = Vec::new();
+        for &partition in &request.partitions {
+            let is_held = self
+                .cluster
+                .rings
+                .as_ref()
+                .is_some_and(|rings| rings.is_owner(self.config.node, partition));
+            if !is_held || !self.replica.store().is_serving() {
+                return self.respond_with_usage(now, peer, None, out);
+            }
+            left.extend((0..request.subtrees.len()).map(|index| (partition, index)));
+        }
+        if request.partitions.is_empty() {
+            return self.respond_with_usage(now, peer, Some(Vec::new()), out);
+        }
+
+        self.measuring.tasks_count += 1;
+        self.measuring.next_at.get_or_insert(now + PERIOD);
+        let id = self.measuring.tasks_count;
+
+        self.measuring
+            .served
+            .insert(from, ServedUsage { id, peer, deadline: now + ROUND_DEADLINE });
+
+        let sums = request
+            .subtrees
+            .iter()
+            .map(|subtree| (subtree.clone(), SubtreeBytes::default()))
+            .collect();
+        self.replica.store_mut().flush_soon();
+        self.measure(UsageTask::Sum(UsageSum { id, sums, left }), out);
+    }
+
+    /// Takes a task back from the store.
+    pub(crate) fn on_usage_step(&mut self, now: Instant, task: UsageTask, out: &mut Vec<Effect>) {
+        match task {
+            UsageTask::Sum(sum) => {
+                let found = self.measuring.served.iter().find(|(_, served)| served.id == sum.id);
+                let Some((&from, &ServedUsage { peer, .. })) = found else { return };
+                if !sum.left.is_empty() {
+                    return self.measure(UsageTask::Sum(sum), out);
+                }
+                self.measuring.served.remove(&from);
+                let sums = sum.sums.into_iter().map(|(_, bytes)| bytes).collect();
+                self.respond_with_usage(now, peer, Some(sums), out);
+            }
+            UsageTask::Search(mut search) => {
+                for found in search.found.drain(..) {
+                    self.cluster.quotas.track(now, &found);
+                }
+                if self.measuring.search.as_ref().is_some_and(|(open, _)| open.id == search.id) {
+                    self.measuring.search = (!search.left.is_empty()).then_some((search, now));
+                }
+            }
+        }
+    }
+
+    pub(crate) fn on_usage_response(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        round: u64,
+        response: &PeerResponse,
+    ) {
+        if round == self.measuring.rounds.number {
+            let bytes =
+                if let PeerResponse::Usage(bytes) = response { Some(&bytes[..]) } else { None };
+            self.measuring.rounds.on_response(now, &self.cluster.quotas, from, bytes);
+        }
+    }
+
+    fn respond_with_usage(
+        &mut self,
+        now: Instant,
+        peer: Option<PeerTag>,
+        sums: Option<Vec<SubtreeBytes>>,
+        out: &mut Vec<Effect>,
+    ) {
+        let response = sums.map_or(PeerResponse::Refused(Refusal::Storage), PeerResponse::Usage);
+        match peer {
+            Some(peer) => out.push(peer.respond(response)),
+            None => self.on_usage_response(
+                now,
+                self.config.node,
+                self.measuring.rounds.number,
+                &response,
+            ),
+        }
+    }
+
+    fn begin_search(&mut self, now: Instant) {
+        self.measuring.tasks_count += 1;
+        let mut search = UsageSearch { id: self.measuring.tasks_count, ..UsageSearch::default() };
+        for patterns in self.cluster.quotas.patterns().chunk_by(|a, b| a.0 == b.0) {
+            let keyspace = patterns[0].0;
+            let lowest = patterns.iter().map(|pattern| pattern.2).min().unwrap_or(0);
+            let Ok(class) = self.class_of(keyspace) else { continue };
+            for partition in partitions(class) {
+                search.left.push((partition, keyspace, lowest / SEARCHED_PART));
+            }
+        }
+        // The first step follows the flush.
+        self.measuring.search = (!search.left.is_empty()).then_some((search, now + 8 * PERIOD));
+    }
+}
+
+/// Shortest time between two rounds, and between two steps of a search.
+const PERIOD: Duration = Duration::from_secs(1);
+/// A search finds the collections with this part of a limit, and so each full subtree of up to so
+/// many collections.
+const SEARCHED_PART: u64 = 64;

@@ -1,0 +1,419 @@
+//! The three threads of an engine. They can run in parallel, each on its own part of the files.
+//!
+//! Shape: `WalThread` (WAL and meta file), `RowsThread` (everything that writes rows),
+//! `ReadThread`.
+//! Invariants: each storage thread runs under `guarded`; after a failure a storage thread reports
+//! `Failed` last and does nothing more; everything reported as done stays done.
+
+use std::sync::{Arc, PoisonError};
+
+use super::free_space::{FreeSpaceMonitor, SharedRowsSpace};
+use super::held::HeldSnapshots;
+use super::meta::Meta;
+use super::rows::{FilesReader, RowRules, RowsFiles};
+use super::set_aside;
+use super::wal::Wal;
+use super::{Disk, guarded};
+use crate::effect::{
+    Ingest, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure, WalEffect, WalRecord,
+};
+use crate::lease::StoreLeases;
+use crate::maintenance::dropping::DropRows;
+use crate::rowset::{CommittedChunk, IngestRow};
+
+/// One thread of an engine.
+pub trait StorageThread {
+    /// The effects that it performs.
+    type Effect;
+
+    /// Performs effects in order. `Failed` is always the last completion; after it, the storage
+    /// thread performs nothing.
+    fn perform(&mut self, effects: Vec<Self::Effect>) -> Vec<StoreDone>;
+
+    /// Performs work for idle times. Must be called when there were no effects for a while, and
+    /// before a clean stop.
+    fn idle(&mut self) -> Vec<StoreDone> {
+        Vec::new()
+    }
+}
+
+/// A resource that is dropped after its first failure.
+#[derive(Clone, Debug)]
+struct Mortal<T>(Option<T>);
+
+impl<T> Mortal<T> {
+    fn work(
+        &mut self,
+        work: impl FnOnce(&mut T, &mut Vec<StoreDone>) -> Result<(), StoreFailure>,
+    ) -> Vec<StoreDone> {
+        let mut done = Vec::new();
+        let Some(alive) = &mut self.0 else { return done };
+        if let Err(failure) = guarded(|| work(alive, &mut done)) {
+            self.close();
+            done.push(StoreDone::Failed(failure));
+        }
+        done
+    }
+
+    fn close(&mut self) {
+        let dead = self.0.take();
+        // A failed database may fail or panic again while it is closed. No data depends on that.
+        let _ = guarded(|| {
+            drop(dead);
+            Ok(())
+        });
+    }
+}
+
+impl<T> Drop for Mortal<T> {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+/// Appends to the WAL, makes leases and blobs durable, and watches the free space.
+#[derive(Debug)]
+pub struct WalThread<D: Disk>(Mortal<WalWork<D>>);
+
+#[derive(Debug)]
+pub(super) struct WalWork<D: Disk> {
+    pub(super) disk: D,
+    pub(super) wal: Wal<D::WalFile>,
+    pub(super) meta: Arc<Meta>,
+    /// The leases and the WAL's epoch, as the meta file has them.
+    pub(super) leases: StoreLeases,
+    pub(super) wal_epoch: u64,
+    pub(super) free_space: FreeSpaceMonitor,
+    /// The numbers of the last `StoreDone::SetAside`; `None` before the first look.
+    pub(super) set_aside: Option<Vec<u8>>,
+    /// Length of the WAL when the last burst of writes was noticed.
+    pub(super) burst_at: u64,
+    /// How often the storage thread was idle since then.
+    pub(super) idle_count: u32,
+    /// Whether the WAL has given back all space since then. It does so only once, because a trickle
+    /// of writes would otherwise create a segment after each flush.
+    pub(super) is_shrunk: bool,
+}
+
+impl<D: Disk> WalThread<D> {
+    pub(super) fn new(work: WalWork<D>) -> Self {
+        Self(Mortal(Some(work)))
+    }
+
+    /// Prepares a part of the next WAL segment, so that later appends do not wait for it. Call it
+    /// after all completions were delivered.
+    pub fn keep_ahead(&mut self) -> Vec<StoreDone> {
+        self.0.work(|work, _| work.wal.keep_ahead(&work.disk))
+    }
+
+    /// Checks the free space. Call it regularly while there is work: other programs fill and free
+    /// the disk, too.
+    pub fn look_at_space(&mut self) -> Vec<StoreDone> {
+        self.0.work(WalWork::look)
+    }
+}
+
+impl<D: Disk> StorageThread for WalThread<D> {
+    type Effect = WalEffect;
+
+    /// Writes all `Append`s as one group.
+    fn perform(&mut self, effects: Vec<WalEffect>) -> Vec<StoreDone> {
+        self.0.work(|work, done| work.perform(effects, done))
+    }
+
+    /// Writes an empty group after the last one, so that damage in it cannot be mistaken for a torn
+    /// write. Also prepares the next segment and checks the free space. After a long quiet, shrinks
+    /// the WAL.
+    fn idle(&mut self) -> Vec<StoreDone> {
+        self.0.work(|work, done| {
+            work.burst_at = work.wal.position();
+            // A new segment would hide a missing one before the store has its new incarnation.
+            if work.wal.epoch() >= work.wal_epoch {
+                work.wal.seal(&work.disk)?;
+            }
+            work.idle_count = work.idle_count.saturating_add(1);
+            if !work.is_shrunk {
+                work.wal.prepare(&work.disk)?;
+                work.is_shrunk =
+                    work.idle_count >= SHRINK_AFTER_IDLE_COUNT && work.wal.shrink(&work.disk)?;
+            }
+            work.look(done)
+        })
+    }
+}
+
+impl<D: Disk> WalWork<D> {
+    fn perform(
+        &mut self,
+        effects: Vec<WalEffect>,
+        done: &mut Vec<StoreDone>,
+    ) -> Result<(), StoreFailure> {
+        if self.set_aside.is_none() {
+            self.look_at_set_aside(done)?;
+        }
+
+        let mut records: Vec<WalRecord> = Vec::with_capacity(effects.len());
+        let mut others = Vec::new();
+        for effect in effects {
+            match effect {
+                WalEffect::Append(record) => records.push(record),
+                WalEffect::Trim { .. } | WalEffect::Lease(_) | WalEffect::Persist { .. } => {
+                    others.push(effect)
+                }
+            }
+        }
+
+        if let Some(through) = records.last().map(|record| record.lsn) {
+            self.wal.append(&self.disk, &records)?;
+            if self.wal_epoch < self.wal.epoch() {
+                self.wal_epoch = self.wal.epoch();
+                self.meta.put_leases(self.leases, self.wal_epoch)?;
+            }
+            // The key is in the row and in the feed.
+            let bytes = records
+                .iter()
+                .map(|record| (record.delta.len() + 2 * record.key.as_bytes().len()) as u64);
+            self.free_space.appended(
+                through,
+                bytes.chain(records.iter().map(|record| record.index_bytes.into())).sum(),
+            );
+            done.push(StoreDone::Synced { through, wal_end: self.wal.position() });
+        }
+
+        for effect in others {
+            match effect {
+                WalEffect::Append(_) => {}
+                WalEffect::Trim { replay_from } => {
+                    self.wal.release(&self.disk, replay_from)?;
+                    self.free_space.flushed(replay_from);
+                }
+                WalEffect::Lease(leases) => {
+                    // A new incarnation has acknowledged nothing that a missing file had.
+                    if std::mem::replace(&mut self.leases, leases).incarnation != leases.incarnation
+                    {
+                        self.wal_epoch = self.wal_epoch.min(self.wal.epoch());
+                    }
+                    self.meta.put_leases(leases, self.wal_epoch)?;
+                    done.push(StoreDone::Leased(leases));
+                }
+                WalEffect::Persist { persist_id, name, bytes } => {
+                    self.meta.put_blob(&name, &bytes)?;
+                    done.push(StoreDone::Persisted { persist_id });
+                }
+            }
+        }
+
+        if self.wal.position() - self.burst_at >= BURST_BYTES {
+            self.burst_at = self.wal.position();
+            self.idle_count = 0;
+            self.is_shrunk = false;
+            self.look(done)?;
+        }
+        Ok(())
+    }
+
+    fn look(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+        done.extend(self.free_space.look(&self.disk)?.map(StoreDone::Space));
+        self.look_at_set_aside(done)
+    }
+
+    /// Reports the directories that were set aside. While the store is open, they can only become
+    /// fewer.
+    fn look_at_set_aside(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+        if self.set_aside.as_ref().is_none_or(|numbers| !numbers.is_empty()) {
+            let numbers = set_aside::numbers(&self.disk)?;
+            if self.set_aside.replace(numbers.clone()).unwrap_or_default() != numbers {
+                done.push(StoreDone::SetAside { numbers });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Flushes, ingests, drops, sweeps and repairs rows.
+pub struct RowsThread {
+    rows: Mortal<(RowsFiles, HeldSnapshots)>,
+    rest: Rest,
+    space: SharedRowsSpace,
+}
+
+/// Called after every written chunk of rows. It may sleep to leave time for the other storage
+/// threads.
+pub type Rest = Box<dyn FnMut(CommittedChunk) + Send>;
+
+impl RowsThread {
+    pub(super) fn new(rows: RowsFiles, held: HeldSnapshots, space: SharedRowsSpace) -> Self {
+        Self { rows: Mortal(Some((rows, held))), rest: Box::new(|_| {}), space }
+    }
+
+    /// Sets the function that is called after every chunk.
+    #[must_use]
+    pub fn resting(self, rest: Rest) -> Self {
+        Self { rest, ..self }
+    }
+}
+
+impl std::fmt::Debug for RowsThread {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RowsThread").field("rows", &self.rows).finish_non_exhaustive()
+    }
+}
+
+impl StorageThread for RowsThread {
+    type Effect = RowsEffect;
+
+    fn perform(&mut self, effects: Vec<RowsEffect>) -> Vec<StoreDone> {
+        let rest = &mut self.rest;
+        let shared = &self.space;
+        self.rows.work(|(rows, held), done| {
+            let mut effects = effects.into_iter().peekable();
+            while let Some(effect) = effects.next() {
+                done.push(match effect {
+                    RowsEffect::Flush(work) => {
+                        let (written, paused_at) = rows.flush(&work, rest)?;
+                        let replay_from = work.replay_from.filter(|_| paused_at.is_none());
+                        StoreDone::Flushed { replay_from, paused_at, written }
+                    }
+                    RowsEffect::Ingest(first) => {
+                        let mut loads = vec![first];
+                        while let Some(RowsEffect::Ingest(next)) =
+                            effects.next_if(|next| matches!(next, RowsEffect::Ingest(_)))
+                        {
+                            loads.push(next);
+                        }
+                        done.extend(ingest(rows, loads, rest)?);
+                        continue;
+                    }
+                    RowsEffect::Drop(work) => {
+                        let (written, from) =
+                            rows.write(work.extent.partition, |file| file.drop_rows(&work, rest))?;
+                        StoreDone::Dropped { work: DropRows { from, ..work }, written }
+                    }
+                    RowsEffect::Sweep(work) => {
+                        let swept = rows.sweep(&work, rest)?;
+                        let space = rows.space()?;
+                        *shared.lock().unwrap_or_else(PoisonError::into_inner) = space;
+                        StoreDone::Swept(Box::new(swept))
+                    }
+                    RowsEffect::Hold { cuts, reads } => {
+                        held.hold(cuts, &rows.reader().snapshots()?);
+                        StoreDone::Held { reads }
+                    }
+                    RowsEffect::RangeRepair(work) => StoreDone::RangesRepaired(Box::new(
+                        rows.write(work.partition, |file| file.repair_ranges(work))?,
+                    )),
+                });
+            }
+            done.extend(rows.new_quarantines());
+            rows.note_progress()
+        })
+    }
+}
+
+/// Ingests rows. Several loads become one transaction, because a transaction for each costs more
+/// than writing its rows.
+fn ingest(
+    rows: &mut RowsFiles,
+    loads: Vec<Ingest>,
+    rest: &mut Rest,
+) -> Result<Vec<StoreDone>, StoreFailure> {
+    let mut all: Vec<IngestRow> = loads.iter().flat_map(|load| load.rows.iter().cloned()).collect();
+    all.sort_by(|a, b| a.key.cmp(&b.key));
+
+    let mut written = Vec::new();
+    match loads.last() {
+        // No key is in two of the loads.
+        Some(Ingest { lww, no_dictionary, indexes, digest_key, free_space, .. })
+            if all.is_sorted_by(|a, b| a.key < b.key) =>
+        {
+            written.push(rows.ingest(
+                &all,
+                RowRules { lww, no_dictionary, indexes, digest_key, free_space: *free_space },
+                rest,
+            )?);
+        }
+        Some(_) | None => {
+            for Ingest {
+                rows: load, lww, no_dictionary, indexes, digest_key, free_space, ..
+            } in &loads
+            {
+                written.push(rows.ingest(
+                    load,
+                    RowRules { lww, no_dictionary, indexes, digest_key, free_space: *free_space },
+                    rest,
+                )?);
+            }
+        }
+    }
+
+    let mut written = written.into_iter();
+    let done = |Ingest { id, rows, .. }: Ingest| {
+        let keys = rows.iter().map(|row| row.key.clone()).collect();
+        StoreDone::Ingested { id, keys, written: written.next().unwrap_or_default() }
+    };
+    Ok(loads.into_iter().map(done).collect())
+}
+
+/// Reads rows, without waiting for the other storage threads. Clones can work in parallel.
+#[derive(Clone, Debug)]
+pub struct ReadThread(Mortal<(FilesReader, HeldSnapshots)>);
+
+impl ReadThread {
+    pub(super) fn new(rows: FilesReader, held: HeldSnapshots) -> Self {
+        Self(Mortal(Some((rows, held))))
+    }
+}
+
+impl StorageThread for ReadThread {
+    type Effect = ReadEffect;
+
+    fn perform(&mut self, effects: Vec<ReadEffect>) -> Vec<StoreDone> {
+        self.0.work(|(rows, held), done| {
+            let mut effects = effects.into_iter().peekable();
+            while let Some(effect) = effects.next() {
+                done.push(match effect {
+                    ReadEffect::Load { mut keys } => {
+                        // One completion has one limit for its work.
+                        while let Some(ReadEffect::Load { keys: more }) =
+                            effects.next_if(|next| matches!(next, ReadEffect::Load { .. }))
+                        {
+                            keys.extend(more);
+                        }
+                        rows.load(keys, done)?;
+                        continue;
+                    }
+                    ReadEffect::Scan(request) => StoreDone::Scanned(rows.scan(&request)?),
+                    ReadEffect::Lookup(request) => {
+                        StoreDone::LookedUp(Box::new(rows.look_up(*request)?))
+                    }
+                    ReadEffect::Feed(request) => StoreDone::FeedRead {
+                        id: request.id,
+                        read: rows.read(request.partition, |file| file.feed(&request))?,
+                    },
+                    ReadEffect::Tree(read) => StoreDone::Repair(held.read(read, rows)?),
+                    ReadEffect::Scrub(step) => StoreDone::Repair(RepairEvent::Verified {
+                        partition: step.partition,
+                        report: rows.read(step.partition, |file| file.scrub(*step))?,
+                    }),
+                    ReadEffect::Partitions => {
+                        StoreDone::Repair(RepairEvent::Partitions { partitions: rows.sizes()? })
+                    }
+                    ReadEffect::Usage(mut task) => {
+                        rows.measure(&mut task)?;
+                        StoreDone::Repair(RepairEvent::Usage(task))
+                    }
+                    ReadEffect::Weigh { key, bytes, rows_count } => StoreDone::Weighed {
+                        weight: rows.read(key.partition(), |file| file.flush_debt(&key, bytes))?
+                            * rows_count,
+                    },
+                });
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Bytes of WAL that count as a burst of writes. The free space is checked after each one.
+const BURST_BYTES: u64 = 4 << 20;
+/// Idle times, of about a second each, after which a burst of writes counts as over. Guess.
+const SHRINK_AFTER_IDLE_COUNT: u32 = 30;
