@@ -56,8 +56,6 @@ def world(binary, regions=REGIONS, in_memory=(), nodes_count=3):
             "--port-base",
             str(base),
         ]
-        # A node with one event loop sends everything from the port on which it listens.
-        command += ["--processors", "1"]
         command += ["--regions", ",".join(regions)] if regions else ["--nodes", str(nodes_count)]
         with subprocess.Popen(
             command, cwd=directory, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE
