@@ -1,12 +1,10 @@
 //! Errors that prevent a node from starting, and starts after a kill.
 
-use shoal_client::{Client, KeyspaceSpec, ReplicationClass};
 use shoal_protocol::id::ClusterId;
 use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::config::{ConfigError, ServerConfig};
 
-use shoal_server::{Facts, RunningServer, Server, StartError};
-use shoal_sim::cluster::stage::USUAL;
+use shoal_server::{Server, StartError};
 use shoal_storage::engine::OpenError;
 
 use super::caller::{Caller, config, secret, serving};
@@ -132,10 +130,3 @@ async fn nodes_with_one_common_seed_find_each_other() {
         assert!(server.serves().await);
     }
 }
-
-async fn client_of(server: &RunningServer) -> Client {
-    let Facts { local_address, ca_pin, .. } = server.facts();
-    Client::connect(&format!("shoal://{local_address}/?ca={ca_pin}")).await.unwrap()
-}
-
-const BY_KEY: KeyspaceSpec = KeyspaceSpec { class: ReplicationClass::new(1, 0, 0), ..USUAL };
