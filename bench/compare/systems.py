@@ -73,6 +73,34 @@ class Peer:
         stop(self.processes)
 
 
+class Floor(Peer):
+    """A bare replicated store on the libraries of Shoal: `load/floor`."""
+
+    name = interface = "floor"
+    unsupported_mixes = ("e",)
+
+    def __init__(self, directory, load):
+        self.load = load
+        self.endpoints = [f"127.0.0.1:{port}" for port in free_ports(3)]
+        self.processes = []
+        for n, endpoint in enumerate(self.endpoints):
+            arguments = [load.with_name("floor"), "--listen", endpoint]
+            arguments += ["--next", self.endpoints[(n + 1) % 3]]
+            arguments += ["--previous", self.endpoints[(n + 2) % 3]]
+            arguments += ["--log", directory / f"floor-{n}.wal"]
+            self.processes.append(
+                subprocess.Popen(arguments, stdout=subprocess.PIPE, stdin=subprocess.DEVNULL)
+            )
+
+    def ready(self):
+        # A node prints a line once it has reached the two others.
+        if not all(process.stdout.readline() for process in self.processes):
+            fail("the floor has not started")
+
+    def version(self):
+        return "floor"
+
+
 class Redis(Peer):
     name = interface = "redis"
     program = "redis-server"

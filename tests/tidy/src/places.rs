@@ -19,6 +19,7 @@ const TOUCHES_THE_MACHINE: &[&str] = &[
     "client-rs/tests/",
     "client-rs/examples/",
     "bench/",
+    "examples/",
     "tests/",
 ];
 const MACHINE_MODULES: &[&str] = &["env", "fs", "net", "os", "process", "thread"];
@@ -48,6 +49,7 @@ const SELECTS: &[(&str, &str)] = &[
     ("node/src/data/lock/family.rs", "a parent waits for its children and for signals"),
     ("client-rs/src/client/lock.rs", "a caller waits for a lock until it is told to stop"),
     ("node/src/dev.rs", "a parent waits for its children and for signals"),
+    ("bench/compare/load/floor/node.rs", "a put waits for the faster of two replicas"),
 ];
 
 pub(super) fn touches_the_machine_only_in_the_host(file: &File<'_>) -> Vec<Finding> {

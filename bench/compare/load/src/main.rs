@@ -8,6 +8,7 @@
 //! Invariant: a request without success counts as an error, not as an operation.
 
 mod etcd;
+mod floor;
 mod garage;
 mod mix;
 mod postgres;
@@ -44,7 +45,7 @@ struct Options {
     /// Shoal's token, or `KEY,SECRET,TIME,NODE...` for Garage.
     #[arg(long, default_value = "")]
     credential: String,
-    /// Give each client of etcd a connection of its own.
+    /// Give each client of etcd or the floor a connection of its own.
     #[arg(long)]
     own_connections: bool,
     /// Process ids of the members.
@@ -81,6 +82,8 @@ struct Options {
 enum System {
     /// Clients share one connection to each member; gets are linearizable.
     Etcd,
+    /// Clients share one connection to each node.
+    Floor,
     /// Each client has its own connection, and waits for a replica after each put.
     Redis,
     /// Each client has its own connection; the server waits for a standby after each put.
@@ -94,6 +97,7 @@ enum System {
 #[derive(Clone)]
 enum Connection {
     Etcd(etcd::Member),
+    Floor(floor::Node),
     Redis(redis::Primary),
     Postgres(postgres::Backend),
     Rest(rest::Server),
@@ -125,13 +129,13 @@ async fn run(options: Options) -> Outcome<()> {
     let mut connections: Vec<Connection> = Vec::new();
     for endpoint in options.endpoints.iter().cycle().take(tasks_count) {
         let rest = async |api| rest::Server::connect(endpoint, api).await.map(Connection::Rest);
+        // The connection of an earlier client to the same server.
+        let earlier = connections.len().checked_sub(options.endpoints.len());
+        let shared = earlier.filter(|_| !options.own_connections).map(|n| connections[n].clone());
         connections.push(match options.system {
-            System::Etcd => {
-                match connections.get(connections.len().wrapping_sub(options.endpoints.len())) {
-                    Some(shared) if !options.own_connections => shared.clone(),
-                    _ => Connection::Etcd(etcd::Member::connect(endpoint).await?),
-                }
-            }
+            System::Etcd | System::Floor if let Some(shared) = shared => shared,
+            System::Etcd => Connection::Etcd(etcd::Member::connect(endpoint).await?),
+            System::Floor => Connection::Floor(floor::Node::connect(endpoint).await?),
             System::Redis => Connection::Redis(redis::Primary::connect(endpoint).await?),
             System::Postgres => Connection::Postgres(postgres::Backend::connect(endpoint).await?),
             System::ShoalHttp => rest(Api::Shoal { token: options.credential.clone() }).await?,
@@ -307,6 +311,7 @@ impl Connection {
     async fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> Outcome<()> {
         match self {
             Self::Etcd(member) => member.put(key, value).await,
+            Self::Floor(node) => node.put(key, value).await,
             Self::Redis(primary) => primary.put(key, value).await,
             Self::Postgres(backend) => backend.put(key, value).await,
             Self::Rest(server) => server.put(str::from_utf8(&key)?, &value).await,
@@ -342,6 +347,7 @@ impl Connection {
     async fn get(&mut self, key: Vec<u8>) -> Outcome<bool> {
         match self {
             Self::Etcd(member) => member.read(key, Vec::new()).await,
+            Self::Floor(node) => node.get(key).await,
             Self::Redis(primary) => primary.get(key).await,
             Self::Postgres(backend) => backend.get(key).await,
             Self::Rest(server) => server.get(str::from_utf8(&key)?).await,
@@ -355,7 +361,7 @@ impl Connection {
         let to = key(first + limit);
         match self {
             Self::Etcd(member) => member.read(from, to).await,
-            Self::Redis(_) => Err("the keys of Redis have no order".into()),
+            Self::Floor(_) | Self::Redis(_) => Err("the keys of this store have no order".into()),
             Self::Postgres(backend) => backend.scan(from, limit).await,
             Self::Rest(server) => {
                 server.scan(str::from_utf8(&from)?, str::from_utf8(&to)?, limit).await
