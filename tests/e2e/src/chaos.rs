@@ -52,10 +52,10 @@ pub struct Report {
 /// Number of rounds in which each kind of fault happens once.
 pub const ROUNDS_LEAST: usize = Fault::ALL.len();
 
-/// Starts a cluster, runs this number of rounds with faults, and checks the responses of all
-/// clients.
-pub async fn play(seed: u64, rounds: usize) -> Report {
-    let servers = Servers::start(NODES_COUNT, &beside("shoal")).await;
+/// Starts a cluster of `program`, runs this number of rounds with faults, and checks the responses
+/// of all clients.
+pub async fn play(seed: u64, rounds: usize, program: &Path) -> Report {
+    let servers = Servers::start(NODES_COUNT, program).await;
     let (interval, calls_per_round) =
         if rounds > ROUNDS_LEAST { (1, BANK_CALLS_PER_ROUND) } else { (BANK_INTERVAL, 0) };
     live_through(seed, servers, interval, async |dice, servers, probes, work, bank| {

@@ -11,6 +11,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use shoal_e2e::chaos::{ROUNDS_LEAST, play, upgrade};
+use shoal_e2e::programs::beside;
 
 /// Run rounds of faults.
 #[derive(Parser)]
@@ -21,6 +22,9 @@ struct Arguments {
     /// Number of rounds. The first ones cause each kind of fault once.
     #[arg(long, default_value_t = ROUNDS_LEAST)]
     rounds: usize,
+    /// Run the nodes with this `shoal` program, instead of that of this build.
+    #[arg(long, conflicts_with = "upgrade_from")]
+    program: Option<PathBuf>,
     /// Instead of faults, upgrade from this `shoal` program, go back, and upgrade again.
     #[arg(long)]
     upgrade_from: Option<PathBuf>,
@@ -32,10 +36,13 @@ struct Arguments {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let Arguments { seed, rounds, upgrade_from, history } = Arguments::parse();
+    let Arguments { seed, rounds, program, upgrade_from, history } = Arguments::parse();
     let report = match upgrade_from {
         Some(program) => upgrade(seed, &program.canonicalize().expect("the program exists")).await,
-        None => play(seed, rounds).await,
+        None => {
+            let program = program.unwrap_or_else(|| beside("shoal"));
+            play(seed, rounds, &program.canonicalize().expect("the program exists")).await
+        }
     };
     print!("{report}");
     if let Some(path) = history {
