@@ -325,7 +325,8 @@ impl<T> Stored<T> {
         let parsed = str::from_utf8(&self.key).ok().and_then(|text| text.parse().ok());
         parsed.ok_or_else(|| {
             let key = String::from_utf8_lossy(&self.key);
-            Error::Value { reason: format!("the key `{key}` is no {}", std::any::type_name::<K>()) }
+            let expected = std::any::type_name::<K>();
+            Error::Value { reason: format!("the key `{key}` is not a valid {expected}") }
         })
     }
 }

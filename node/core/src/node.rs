@@ -219,7 +219,8 @@ impl Node {
 
         // Read the node's own data from the store.
         let Recovered { blobs, leases, rows, damaged_records, .. } = &recovered;
-        let (incarnation, damaged_records) = (leases.incarnation, *damaged_records);
+        let incarnation = leases.incarnation;
+        let damaged_records = *damaged_records;
         let spreading = blobs.get(SPREADING_BLOB).map(AsRef::as_ref);
         let metadata = ClusterMetadata::open(
             metadata_config(&config, incarnation, &mut rng),

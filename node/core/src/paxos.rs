@@ -156,6 +156,12 @@ struct Moment<'a, T> {
     out: &'a mut Vec<ProposerEffect<T>>,
 }
 
+/// A step, and the turn that it is about.
+struct NamedTurnStep {
+    name: TurnName,
+    step: TurnStep,
+}
+
 impl<T> Proposer<T> {
     /// Creates a proposer that numbers its requests from `first_id`, which no earlier process of
     /// this node has used.
@@ -264,7 +270,10 @@ impl<T> Proposer<T> {
         };
         match waiter.turn_step() {
             None => self.push(place, partition, waiter),
-            Some(step) => self.on_turn_step(at, &place, step, waiter),
+            Some((id, step)) => {
+                let name = TurnName::new(waiter.tenant, place.keyspace, id);
+                self.on_turn_step(at, &place, NamedTurnStep { name, step }, waiter);
+            }
         }
     }
 
@@ -273,11 +282,10 @@ impl<T> Proposer<T> {
         &mut self,
         at: &mut Moment<'_, T>,
         place: &Place,
-        (id, step): (IdempotencyKey, TurnStep),
+        NamedTurnStep { name, step }: NamedTurnStep,
         waiter: Waiter<T>,
     ) {
         let now = at.cluster.now.instant;
-        let name = TurnName::new(waiter.tenant, place.keyspace, id);
         match step {
             TurnStep::Take { keys, is_reader } => {
                 let deadline = waiter.deadline.min(now + TURN_POLL);

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use serde_json::json;
 use shoal_client::{Client, Download, Error, FileError, FileInfo, Files, NewFile};
+use shoal_server::os::private_files;
 
 use super::rows::{ScanAddress, scope};
 use crate::connection::Connect;
@@ -170,14 +171,14 @@ async fn save(download: Download, path: &Path) -> Result<(), Failure> {
     let failed = |error: io::Error| Failure::file(path, &error);
     // A device, a pipe or a link must not be replaced.
     if path.symlink_metadata().is_ok_and(|existing| !existing.is_file()) {
-        return copy(download, &File::create(path).map_err(failed)?, path).await;
+        let file = private_files::options().write(true).create(true).truncate(true).open(path);
+        return copy(download, &file.map_err(failed)?, path).await;
     }
 
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    // Unlike a usual temporary file, this one gets the permissions of any new file.
-    let file = tempfile::Builder::new()
-        .make_in(directory.unwrap_or(Path::new(".")), |path| File::create_new(path))
-        .map_err(failed)?;
+    // Like every file that a command creates, a temporary file is private.
+    let file =
+        tempfile::NamedTempFile::new_in(directory.unwrap_or(Path::new("."))).map_err(failed)?;
     copy(download, file.as_file(), path).await?;
     file.persist(path).map(drop).map_err(|error| failed(error.error))
 }
@@ -194,8 +195,9 @@ fn print(info: &FileInfo, out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         return out.document(info);
     }
-    let [id, media_type, name] =
-        [&info.id, &info.media_type, &info.name].map(|text| text.escape_debug());
+    let id = info.id.escape_debug();
+    let media_type = info.media_type.escape_debug();
+    let name = info.name.escape_debug();
     out.line(format_args!("{id}  {}  {media_type}  {name}", info.size))
 }
 

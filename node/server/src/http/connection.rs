@@ -32,8 +32,8 @@ pub(crate) struct OpenConnections {
 }
 
 impl OpenConnections {
-    /// Closes idle connections at once, and the others after their present responses. Returns when all
-    /// have ended.
+    /// Closes idle connections at once, and the others after their present responses. Returns when
+    /// all have ended.
     pub(crate) async fn close(&self) {
         self.is_closing.send_replace(true);
         self.is_closing.closed().await;

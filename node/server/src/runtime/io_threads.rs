@@ -262,7 +262,8 @@ mod tests {
     #[test]
     fn a_thread_that_does_not_run_gets_a_bounded_queue_and_holds_up_no_other_thread() {
         let (mut io, _stalled) = Io::threads(2);
-        let [link, other_link] = [0, 1].map(OutboxId);
+        let link = OutboxId(0);
+        let other_link = OutboxId(1);
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
         let delta = Bytes::from(vec![0; 1 << 20]);
         let write = ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write };
