@@ -53,6 +53,11 @@ def build():
 
 
 def table(head, lines):
+    """Prints a table. If bench/page asks for it, also appends the table to a file, as JSON."""
+    if path := os.environ.get("SHOAL_BENCH_TABLES"):
+        with open(path, "a") as file:
+            print(json.dumps({"head": head, "lines": lines}), file=file)
+
     lines = [head, *lines]
     widths = [max(len(str(line[column])) for line in lines) for column in range(len(head))]
     for line in lines:
