@@ -1,22 +1,71 @@
-//! The object: everything that is stored under one key. A change of it (a *delta*) is an object,
-//! too.
+//! The object: everything that is stored under one key. Begin here to learn how Shoal tells an
+//! overwrite from a conflict.
 //!
-//! What: `Object { context, body, gone }`. The body holds the live content, each piece under the
-//! dot of the write that made it. The context holds every dot that was seen. A dot in the context
-//! but not in the body was removed: *the context is the tombstone*. Applying a delta means merging
-//! it.
-//! Shape: a dot survives a merge if both sides hold it, or if one side holds it and the other
-//! side's context does not cover it. Counter cells are merged by taking the greater totals. A
-//! removal also names the place that it empties (`gone`), because a replica that missed a write may
-//! still hold an older entry there.
-//! Sources: docs/design/data-model.md#objects; Almeida et al. (2018), "Delta State Replicated Data
-//! Types". To add a data type: a variant of `TypeTag` (`value.rs`), its operations (`operation.rs`,
-//! `bind.rs`), and a store in `Body` (`body.rs`). The compiler and the tests then name the other
-//! places, except docs/formats/object.md. A type with dots for its entries can use `DotMap`; one
-//! that is merged by a maximum resembles `counter.rs`.
-//! Invariants: `merge` is commutative, associative and idempotent, and never refuses. The context
-//! covers every live dot, and each live dot is at one place only. Equal objects have equal bytes.
-//! Only `validate` checks limits.
+//! An object has two main parts. The *body* holds the live content, each piece under the *dot* (the
+//! unique name) of the write that made it. The *context* is the set of all dots that the object has
+//! seen (`causality/context.rs`). So each write is in one of three states at a replica, and it only
+//! ever moves to the right:
+//!
+//! ```text
+//!   unseen  ------------------->  live  --------------------->  removed
+//!   not in the context            in the context                in the context,
+//!                                 and in the body               but not in the body
+//! ```
+//!
+//! A merge gives each write the later of its two states (`object/join.rs`). No clock is needed, and
+//! no record of each deletion: *the context is the tombstone*.
+//!
+//! # Example
+//!
+//! Two clients, A and B, write the same key at different replicas. Neither has seen the other's
+//! write, so a merge keeps both values, as *siblings*:
+//!
+//! ```text
+//!                       context       body
+//! replica 1             {A:1}         A:1 -> "red"
+//! replica 2             {B:1}         B:1 -> "blue"
+//! merged                {A:1, B:1}    A:1 -> "red", B:1 -> "blue"
+//! ```
+//!
+//! A reads both, and replaces them. It sends a *delta*: a small object with the new value, and with
+//! a context that covers what A has read (`object/bind.rs`). To apply a delta is to merge it.
+//!
+//! ```text
+//! delta of A            {A:2, B:1}    A:2 -> "purple"
+//! merged + delta        {A:2, B:1}    A:2 -> "purple"
+//! ... + replica 2       {A:2, B:1}    A:2 -> "purple"
+//! ```
+//!
+//! In the last line, an outdated replica offers "blue" again. `B:1` is in the context and not in
+//! the body, so it stays removed. The test `a_replaced_sibling_does_not_come_back` runs this
+//! example.
+//!
+//! # Sources, and where Shoal differs
+//!
+//! Dynamo §4.4 (data versioning); Preguiça et al., "Dotted Version Vectors"; the "causal δ-CRDTs"
+//! of Almeida, Shoker and Baquero, "Delta State Replicated Data Types" (2018);
+//! docs/design/data-model.md#objects.
+//!
+//! - Dynamo stores opaque values, and the application merges the siblings. Shoal's registers work
+//!   like that. Its flags, sets and maps apply the same rule to each element, and merge themselves.
+//! - Counters have no dots. Each actor has running totals, and the greater ones win (`counter.rs`).
+//! - Besides context and body, an object has *pending removals* (`gone.rs`), which the papers do
+//!   not have. They are empty at a replica that has missed no write.
+//!
+//! # Invariants
+//!
+//! - `merge` is commutative, associative and idempotent, so replicas converge however messages are
+//!   reordered or repeated.
+//! - `merge` never refuses, or two replicas could differ for ever. Only `validate` checks limits.
+//! - The context covers every live dot, and each live dot is at one place only.
+//! - Equal objects have equal bytes, because replicas compare hashes to find their differences.
+//!
+//! # Adding a data type
+//!
+//! Add a variant of `TypeTag` (`value.rs`), its operations (`operation.rs`, `bind.rs`), and a store
+//! in `Body` (`body.rs`). The compiler and the tests then name the other places, except
+//! docs/formats/object.md. A type with dots for its entries can use `DotMap`; one that is merged by
+//! a maximum resembles `counter.rs`.
 
 mod atomic;
 mod author;
@@ -25,6 +74,7 @@ mod bind;
 mod body;
 mod codec;
 mod counter;
+mod difference;
 mod digest;
 mod dot_map;
 mod edits;
@@ -38,6 +88,7 @@ mod gone;
 mod join;
 mod keyed;
 mod live;
+mod lww;
 mod marker;
 mod marks;
 mod names;
@@ -69,6 +120,7 @@ pub use expiry::Expiring;
 pub(crate) use fields::FieldContent;
 pub use footprint::Footprint;
 pub use gc::Purged;
+pub use join::merge;
 pub use live::{Content, Live, Writer};
 pub use marker::{DocumentLifetime, MARKER_FIELD};
 pub use names::OperationKind;
@@ -88,24 +140,34 @@ pub use crate::msgpack::DecodeError;
 
 use std::borrow::Cow;
 
-use crate::causality::{Context, Dot};
+use crate::causality::Context;
 use crate::time::Hlc;
 
 use body::Body;
 use gone::Gone;
-use join::{DotStore, Join};
+use join::DotStore;
 
 /// The state of one key, or a delta of it.
 #[derive(Clone, Debug, Default)]
 pub struct Object {
+    /// Every write that the object has seen, live or removed.
     context: Context,
+    /// The content of the writes that are live.
     body: Body,
+    /// Removals of writes that the object has not seen yet.
     gone: Gone,
-    /// Weight of the body in bytes; every merge updates it.
+    /// The estimated size of the body in bytes. Every merge updates it, so that a check of the size
+    /// limit need not walk through the object.
     weight: usize,
 }
 
+// Creating objects. The merge is in `object/join.rs`.
 impl Object {
+    fn new(context: Context, body: Body) -> Self {
+        let weight = body.weight();
+        Self { context, body, gone: Gone::default(), weight }
+    }
+
     /// Creates an object that has seen `context` and has no content. Merging it into another object
     /// removes all content that `context` covers.
     #[must_use]
@@ -131,12 +193,10 @@ impl Object {
         gone.settle(context);
         Self { context: context.clone(), gone, ..seen }
     }
+}
 
-    fn new(context: Context, body: Body) -> Self {
-        let weight = body.weight();
-        Self { context, body, gone: Gone::default(), weight }
-    }
-
+// What an object contains.
+impl Object {
     /// Returns every dot that this object has seen.
     #[must_use]
     pub fn context(&self) -> &Context {
@@ -161,8 +221,46 @@ impl Object {
         !self.body.is_live()
     }
 
-    /// Returns whether the delta brings no content. The delete of an expiring keyspace has an
-    /// emptied value.
+    /// Returns the types with live content, in the order of their tags. More than one is a type
+    /// conflict.
+    pub fn live_types(&self) -> impl Iterator<Item = TypeTag> {
+        self.body.live_types()
+    }
+
+    /// Returns whether the object has a register value, nested or not.
+    #[must_use]
+    pub fn has_value(&self) -> bool {
+        self.body.has_value()
+    }
+
+    /// Returns the greatest hlc of all values and edits. A session that has read this object
+    /// dates its next write later.
+    #[must_use]
+    pub fn hlc_max(&self) -> Hlc {
+        self.body.hlc_max()
+    }
+
+    /// Returns the greatest hlc of the content that `operation` replaces or follows. It must have a
+    /// greater one.
+    #[must_use]
+    pub fn hlc_before(&self, operation: &Operation) -> Hlc {
+        let mut latest = Hlc::default();
+        let mut parts = operation.parts();
+        parts.dedup_by(|a, b| a.0 == b.0);
+        for (path, part) in parts {
+            let Some(here) = self.body.at(&path) else { continue };
+            // The date of an edit matters only beside a written value, where it orders the
+            // elements that were added to an array. Skip plain sets, which may be large.
+            let is_edit = matches!(part.type_tag(), Some(TypeTag::Counter | TypeTag::Set));
+            if part.value().is_some() || is_edit && !here.register.is_empty() {
+                latest = latest.max(here.hlc_max());
+            }
+        }
+        latest
+    }
+
+    /// Returns whether the delta brings no content. In an expiring keyspace, a delete is a put of a
+    /// value that has already expired (`Value::emptied`), so that counts, too.
     #[must_use]
     pub fn is_removal(&self) -> bool {
         self.is_vacant() || self.only_value() == Some(&Value::emptied())
@@ -176,63 +274,36 @@ impl Object {
         self.is_removal() && self.gone.weight() + marks_weight <= SMALL_REMOVAL_BYTES_MAX
     }
 
-    /// Returns the weight of the context and of the removals that wait for missing writes, in
-    /// bytes.
-    #[must_use]
-    pub fn history_weight(&self) -> usize {
-        CONTEXT_RANGE_WEIGHT * self.context.ranges_count() + self.gone.weight()
-    }
-
     /// Returns whether merging `delta` would remove live content, or would only repeat what this
     /// object has seen.
     #[must_use]
     pub fn is_reduced_by(&self, delta: &Self) -> bool {
-        let body = &self.body;
-        let cells = body.counter.live_count_after(&delta.body.counter)
-            + body.live_cells_below_after(&delta.body);
-        cells < body.live_cells()
-            || !self.removals(delta).is_empty()
+        // Counters have no dots, so a reset shows only in the number of live cells.
+        let live_cells_after = self.body.counter.live_count_after(&delta.body.counter)
+            + self.body.live_cells_below_after(&delta.body);
+        if live_cells_after < self.body.live_cells() {
+            return true;
+        }
+
+        !self.removals(delta).is_empty()
             || self.context.covers_all(&delta.reach())
             || self.weight_marked_by(delta) > 0
     }
 
-    /// Returns the types with live content, in the order of their tags. More than one is a type
-    /// conflict.
-    pub fn live_types(&self) -> impl Iterator<Item = TypeTag> {
-        self.body.live_types()
-    }
-
-    /// Returns the greatest hlc of all values and edits. A session that has read this object
-    /// dates its next write later.
-    #[must_use]
-    pub fn hlc_max(&self) -> Hlc {
-        self.body.hlc_max()
-    }
-
-    /// Returns whether the object has a register value, nested or not.
-    #[must_use]
-    pub fn has_value(&self) -> bool {
-        self.body.has_value()
-    }
-
-    /// Returns the greatest hlc of the content that `operation` replaces or follows. It must have a
-    /// greater one.
-    #[must_use]
-    pub fn hlc_before(&self, operation: &Operation) -> Hlc {
-        let mut latest = Hlc::default();
-        let mut parts = operation.parts();
-        parts.dedup_by(|a, b| a.0 == b.0);
-        for (path, part) in parts {
-            let Some(here) = self.body.at(&path) else { continue };
-            // Only in an array does an edit have a position. A plain set may be large.
-            let is_edit = matches!(part.type_tag(), Some(TypeTag::Counter | TypeTag::Set));
-            if part.value().is_some() || is_edit && !here.register.is_empty() {
-                latest = latest.max(here.hlc_max());
-            }
+    /// Returns the pending removals in their canonical form: without the dots that the object has
+    /// seen meanwhile.
+    fn settled_gone(&self) -> Cow<'_, Gone> {
+        if self.gone.is_light() {
+            return Cow::Borrowed(&self.gone);
         }
-        latest
+        let mut gone = self.gone.clone();
+        gone.settle(&self.context);
+        Cow::Owned(gone)
     }
+}
 
+// Size and memory.
+impl Object {
     /// Estimates the object's size in bytes, in memory and encoded. Every merge keeps the sum up to
     /// date, so the call is cheap.
     #[must_use]
@@ -240,29 +311,19 @@ impl Object {
         self.weight + CONTEXT_RANGE_WEIGHT * self.context.ranges_count() + self.gone.weight()
     }
 
-    /// Merges `delta` into this object. The work depends on the size of the delta and on what it
-    /// removes, not on the size of the object.
-    pub fn merge_into(&mut self, delta: &Self) {
-        // The object is empty: copying the delta is several times cheaper than merging each part.
-        if self.context.is_empty() && self.body.is_empty() && self.gone.is_empty() {
-            self.clone_from(delta);
-            return;
-        }
-        let delta = &*self.drop_cells_below_floors(delta);
-        let mut join = Join::new(&self.context);
-        let removed = self.removals(delta);
-        self.body.merge(&delta.body, &mut join, &removed);
-        if !self.gone.is_empty() && !delta.body.is_empty() {
-            let late = if self.gone.is_light() {
-                self.gone.dots_of(&delta.body)
-            } else {
-                self.gone.dots_of_small(&delta.body)
-            };
-            self.body.merge(&Body::default(), &mut join, &late);
-        }
-        self.weight = join.finish(self.weight);
-        self.context.join(&delta.context);
-        self.gone.merge(&delta.gone, &self.context);
+    /// Returns the weight of the context and of the removals that wait for missing writes, in
+    /// bytes.
+    #[must_use]
+    pub fn history_weight(&self) -> usize {
+        CONTEXT_RANGE_WEIGHT * self.context.ranges_count() + self.gone.weight()
+    }
+
+    /// Returns whether the encoding would be far larger than the object in memory. Encoding cuts
+    /// the seen dots out of each pending removal, so the size can be the number of removals times
+    /// the number of gaps. Deltas that were merged without their row can have many of both.
+    #[must_use]
+    pub fn has_oversized_encoding(&self) -> bool {
+        !self.gone.settles_within(&self.context, ENCODED_SPLITS_MAX)
     }
 
     /// Copies the values that a merge took from `delta`. They may be slices of a much larger
@@ -277,131 +338,6 @@ impl Object {
             self.body.detach(dot);
         }
     }
-
-    /// Returns whether the encoding would be far larger than the object. This happens to deltas
-    /// that were joined without their row, if they have many removals and many gaps.
-    #[must_use]
-    pub fn swells_when_encoded(&self) -> bool {
-        !self.gone.settles_within(&self.context, ENCODED_SPLITS_MAX)
-    }
-
-    /// Returns what is gone without what this object has seen.
-    fn settled_gone(&self) -> Cow<'_, Gone> {
-        if self.gone.is_light() {
-            return Cow::Borrowed(&self.gone);
-        }
-        let mut gone = self.gone.clone();
-        gone.settle(&self.context);
-        Cow::Owned(gone)
-    }
-
-    /// Returns the live dots that `delta` covers or declares gone. A merge removes them, except
-    /// those that `delta` holds itself.
-    #[must_use]
-    pub fn removed_by(&self, delta: &Self) -> Context {
-        self.removals(delta).into_iter().collect()
-    }
-
-    /// Returns the dots of `removed_by`. Some may be there twice.
-    fn removals(&self, delta: &Self) -> Vec<Dot> {
-        let mut removed = self.body.covered_by(&delta.context);
-        removed.extend(delta.gone.dots_of(&self.body));
-        removed
-    }
-
-    /// Returns a small substitute for the merge of this object and `delta`: the weight of its body
-    /// is that of the merged object, but it has little more content than the merge changes. Its
-    /// context has only the actors that `delta` names. This avoids copying the whole object first.
-    fn outline_with(&self, delta: &Self) -> Self {
-        let removed = self.removals(delta);
-        let context = self.context.of_actors(delta.reach().actors());
-        let mut part = Self::new(context, self.body.touched(&delta.body, &removed));
-        part.gone = self.gone.touched(&delta.gone);
-        let rest = self.weight - part.weight;
-        part.merge_into(delta);
-        part.weight += rest;
-        part
-    }
-
-    /// Returns the context and the waiting removals of `outline_with`, without a look at the
-    /// content.
-    fn history_with(&self, delta: &Self) -> Self {
-        let mut context = self.context.of_actors(delta.reach().actors());
-        context.join(&delta.context);
-        let mut gone = self.gone.touched(&delta.gone);
-        gone.merge(&delta.gone, &context);
-        Self { context, gone, ..Self::default() }
-    }
-
-    /// Returns the smallest delta that changes `old` as merging all of this object would: it has
-    /// the content that `old` lacks, and the removals that `old` has not seen. Merging the delta
-    /// into a third object is safe, but may not be enough there. A higher floor or a sum of counter
-    /// cells can only be sent with the whole object.
-    #[must_use]
-    pub fn delta_for(&self, old: &Self) -> Self {
-        let delta = self.unseen_by(old);
-        let is_plain = self.context.floor().is_none() && !self.has_sums();
-        let is_enough = || {
-            self.context.floor() <= old.context.floor() && merge(old, &delta) == merge(old, self)
-        };
-        if is_plain || is_enough() { delta } else { self.clone() }
-    }
-
-    fn unseen_by(&self, old: &Self) -> Self {
-        let body = self.body.unseen_by(&old.body, &old.context);
-        let mut context = self.context.minus(&old.context);
-        old.body.each_gone(&self.body, &mut |dot| {
-            if self.context.covers(dot) {
-                context.insert(dot);
-            }
-        });
-        body.each_dot(|dot| context.insert(dot));
-        Self { gone: self.settled_gone().unknown_to(&old.gone), ..Self::new(context, body) }
-    }
-
-    /// Returns the dots of the register values that `prune_lww` would drop (for `lww` keyspaces).
-    /// Merging an object with this context drops them as well.
-    #[must_use]
-    pub fn lww_losers(&self) -> Context {
-        let mut losers = Context::default();
-        self.body.each_lww_loser(&mut |dot| losers.insert(dot));
-        losers
-    }
-
-    /// Does the same as `lww_losers` if `delta` was the last change and no register had a losing
-    /// value before it. Looks only at the registers that `delta` writes to.
-    #[must_use]
-    pub fn lww_losers_by(&self, delta: &Self) -> Context {
-        let mut losers = Context::default();
-        self.body.each_lww_loser_by(&delta.body, &mut |dot| losers.insert(dot));
-        losers
-    }
-
-    /// Drops the values of `lww_losers_by`, and returns their dots.
-    pub fn prune_lww_by(&mut self, delta: &Self) -> Context {
-        let mut losers = Vec::new();
-        self.body.each_lww_loser_by(&delta.body, &mut |dot| losers.push(dot));
-        if !losers.is_empty() {
-            self.remove(&losers, &Body::default());
-        }
-        losers.into_iter().collect()
-    }
-
-    /// Removes live dots, and resets counter cells.
-    fn remove(&mut self, dots: &[Dot], floors: &Body) {
-        let mut join = Join::new(&self.context);
-        self.body.merge(floors, &mut join, dots);
-        self.weight = join.finish(self.weight);
-    }
-
-    /// Keeps only the winning value of each register, nested ones too: the one with the greatest
-    /// (hlc, dot). For `lww` keyspaces. The context still covers the dropped values, so merging
-    /// removes them from other replicas, too.
-    pub fn prune_lww(&mut self) {
-        let mut join = Join::new(&self.context);
-        self.body.prune_lww(&mut join);
-        self.weight = join.finish(self.weight);
-    }
 }
 
 impl PartialEq for Object {
@@ -414,18 +350,12 @@ impl PartialEq for Object {
 
 impl Eq for Object {}
 
-/// Returns the merge of two objects.
-#[must_use]
-pub fn merge(a: &Object, b: &Object) -> Object {
-    let mut joined = a.clone();
-    joined.merge_into(b);
-    joined
-}
-
 /// Estimated size of one range of a context in bytes: an actor and two bounds.
 const CONTEXT_RANGE_WEIGHT: usize = 24;
 
-/// Most ranges that encoding adds to an ordinary object. Guess: they take a few milliseconds.
+/// Most ranges that encoding may add to an object. Guess: they take a few milliseconds. A larger
+/// value lets one encoding stall the node for longer. With a smaller one, more memtable entries
+/// stay decoded, and are left to anti-entropy in place of hinted handoff.
 const ENCODED_SPLITS_MAX: usize = 16 << 10;
 
 /// Weight up to which a removal counts as small, in bytes.

@@ -123,7 +123,7 @@ pub(crate) fn join_feed(
             FeedChange::Held(key, entry) => {
                 let object = if request.content != FeedContent::Objects {
                     Bytes::new()
-                } else if entry.swells_when_encoded() {
+                } else if entry.has_oversized_encoding() {
                     // The reader must compare digests, which gets it the whole object.
                     page.floor = page.floor.max(entry.lsn);
                     Object::default().encode()

@@ -268,8 +268,8 @@ impl MemtableEntry {
     }
 
     /// Returns whether the entry is too large to be encoded without its row.
-    pub(crate) fn swells_when_encoded(&self) -> bool {
-        matches!(&self.held, EntryForm::Decoded(object) if object.swells_when_encoded())
+    pub(crate) fn has_oversized_encoding(&self) -> bool {
+        matches!(&self.held, EntryForm::Decoded(object) if object.has_oversized_encoding())
     }
 
     fn join(&mut self, delta: &Object, lost: Option<&mut Context>) {
@@ -287,7 +287,7 @@ impl MemtableEntry {
                 let mut object = decoded(bytes);
                 merge_into(&mut object);
                 self.held =
-                    if self.joined_count <= ENCODED_JOINS_MAX && !object.swells_when_encoded() {
+                    if self.joined_count <= ENCODED_JOINS_MAX && !object.has_oversized_encoding() {
                         EntryForm::Encoded(object.encode()[..].into())
                     } else {
                         EntryForm::Decoded(Box::new(object))

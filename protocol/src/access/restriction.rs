@@ -70,7 +70,7 @@ pub enum WriteRefusal {
     },
     /// The content of a field has the wrong type, size or value.
     #[error("this role can write the field `{field}` only with {rule}")]
-    Unfit {
+    InvalidContent {
         /// Its path.
         field: String,
         /// What the policy demands.
@@ -228,7 +228,7 @@ impl WriteRefusal {
             Self::NoDocument
         } else {
             let rule = "the listed fields inside it, one by one; for an atomic value, the policy must list it with the type `atomic`";
-            Self::Unfit { field: Self::name(path), rule: rule.into() }
+            Self::InvalidContent { field: Self::name(path), rule: rule.into() }
         }
     }
 }

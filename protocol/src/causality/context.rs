@@ -1,73 +1,118 @@
-//! Causal contexts: a version vector, and ranges of dots that arrived early.
+//! Causal contexts: the set of writes that a replica or a client has seen. A context does the work
+//! of Dynamo's vector clock.
 //!
-//! Shape: for each actor, the vector entry `n` stands for the dots `1..=n`, and a range `(lo, hi]`
-//! above it for `lo + 1..=hi`.
-//! The form is canonical: the ranges of an actor do not overlap or touch each other or the vector
-//! entry, because touching ranges are merged. So equal sets of dots are equal values with equal
-//! bytes.
-//! A context can also have a *floor*: a day that stands for all dots of all actors that have ended
-//! by it. These actors have no entries (docs/design/tombstone-gc.md#floors).
-//! Cost: every operation is logarithmic in the context that it changes, and linear in its argument.
+//! Every write has a unique name, its *dot*. `A:3` is the third write of the *actor* A, which is a
+//! client's session or a node. A context is a set of dots, and its one question is "have you seen
+//! this write?" (`covers`). Two contexts are merged by taking their union (`join`).
+//!
+//! # Representation
+//!
+//! An actor's writes mostly arrive in order, so one number for each actor describes most of the
+//! set: `A:2` in the *version vector* stands for `A:1` and `A:2`. A dot that overtakes an earlier
+//! one must not raise that number, because the replica would claim a write that it has not seen,
+//! and would later discard it as old. Such dots wait in *ranges after a gap*:
+//!
+//! ```text
+//! dots received         version vector    ranges after a gap
+//! A:1, A:2              {A:2}
+//! A:4                   {A:2}             A:(3, 4]             A:3 is missing
+//! B:1                   {A:2, B:1}        A:(3, 4]
+//! A:3                   {A:4, B:1}                             the gap has closed
+//! ```
+//!
+//! Throughout this module, the range `(lo, hi]` means the dots `lo + 1..=hi`. So the vector entry
+//! `n` is the range `(0, n]`, and two ranges *touch* if one begins with the `hi` of the other.
+//!
+//! # Sources, and where Shoal differs
+//!
+//! Dynamo §4.4 (data versioning); Preguiça et al., "Dotted Version Vectors"; the "causal context"
+//! of Almeida, Shoker and Baquero, "Delta State Replicated Data Types" (2018).
+//!
+//! - Dynamo gives each version of a value its own vector clock. Shoal has one context for the whole
+//!   key, and one dot for each value (`crate::object`).
+//! - Dynamo's clocks count the writes of coordinators. Here a client with a session names its own
+//!   writes, so a retry through another node has the same dot, and counts once.
+//! - Dynamo truncates a long clock by dropping its oldest entry, and so loses causality. Here
+//!   actors have a last day, and their entries are replaced by a *floor* that still covers them
+//!   (`context/floor.rs`). On a first reading, take the floor as absent.
+//!
+//! # Invariants
+//!
+//! - The form is canonical: the ranges of an actor neither overlap nor touch each other or its
+//!   vector entry. So equal sets of dots are equal values with equal bytes (`context/encoding.rs`).
+//! - A merge is linear in its argument, and logarithmic in the context that it changes, unless it
+//!   raises the floor.
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+mod encoding;
+mod floor;
 
-use crate::causality::{ActorTable, Dot};
+use crate::causality::Dot;
 use crate::id::Actor;
-use crate::msgpack::{DecodeError, Kind, Reader, write_array, write_uint};
 use crate::sorted::SortedMap;
 use crate::time::Day;
 
 /// A set of dots in canonical form.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Context {
+    /// The version vector: the entry `n` stands for the actor's dots `1..=n`.
     vector: SortedMap<Actor, u64>,
-    /// `{actor, hi} -> lo`.
+    /// The ranges after a gap, which have arrived early. Each `(lo, hi]` is stored under its last
+    /// dot, as `{actor, hi} -> lo`, so that one search finds the range that may contain a dot.
     early: SortedMap<Dot, u64>,
+    /// Stands for all dots of all actors that have ended by this day. They have no entries above.
     floor: Day,
 }
 
+// The set of dots: membership, insertion and union.
 impl Context {
-    /// Creates the context of all dots of the actors that have ended by `floor`.
+    /// Returns whether the context includes `dot`, that is, whether this write was seen.
     #[must_use]
-    pub fn of_floor(floor: Day) -> Self {
-        Self { floor, ..Self::default() }
+    pub fn covers(&self, dot: Dot) -> bool {
+        self.covers_range(dot.actor, dot.n.saturating_sub(1), dot.n)
     }
 
-    /// Returns the day by which the context includes every dot of the ended actors.
-    #[must_use]
-    pub const fn floor(&self) -> Day {
-        self.floor
+    /// Adds one dot.
+    pub fn insert(&mut self, dot: Dot) {
+        self.insert_range(dot.actor, dot.n.saturating_sub(1), dot.n);
     }
 
-    /// Adds every dot of the actors that have ended by `floor`.
-    pub fn raise(&mut self, floor: Day) {
-        if floor > self.floor {
-            self.floor = floor;
-            self.vector.retain(|actor, _| !actor.has_ended_by(floor));
-            self.early.retain(|end, _| !end.actor.has_ended_by(floor));
+    /// Adds every dot of `other`. For plain version vectors, this is the maximum of each entry.
+    pub fn join(&mut self, other: &Self) {
+        self.raise(other.floor);
+        for (actor, lo, hi) in other.ranges() {
+            self.insert_range(actor, lo, hi);
         }
     }
 
-    /// Returns the context without the dots of the actors that have ended by `day`.
-    #[must_use]
-    pub fn after(&self, day: Day) -> Self {
-        let mut rest = self.clone();
-        if day >= rest.floor {
-            rest.raise(day);
-            rest.floor = Day::NONE;
+    /// Adds the dots `lo + 1..=hi` of `actor`; none if `lo >= hi`.
+    pub fn insert_range(&mut self, actor: Actor, mut lo: u64, mut hi: u64) {
+        // Nothing changes if the range is empty, or if the vector or the floor covers it already.
+        let vector_end = self.vector_entry(actor);
+        if hi <= lo || hi <= vector_end || actor.has_ended_by(self.floor) {
+            return;
         }
-        rest
+
+        // Absorb the stored ranges that the new one overlaps or touches. For example, (5, 7] makes
+        // (4, 9] out of (4, 5] and (7, 9].
+        while let Some((end, start)) = self.early_touching(actor, lo, hi) {
+            self.early.remove(&end);
+            lo = lo.min(start);
+            hi = hi.max(end.n);
+        }
+
+        if lo <= vector_end {
+            // No dot is missing before the range, so it extends the version vector.
+            self.vector.insert(actor, hi);
+        } else {
+            self.early.insert(Dot { actor, n: hi }, lo);
+        }
     }
 
-    /// Returns the context with all dots of each actor up to its highest one. A sealed context
-    /// proves these.
+    /// Returns whether the context includes every dot of `other`. If neither of two contexts covers
+    /// the other, they are concurrent.
     #[must_use]
-    pub fn without_gaps(&self) -> Self {
-        let mut filled = self.clone();
-        for (actor, _, hi) in self.ranges() {
-            filled.insert_range(actor, 0, hi);
-        }
-        filled
+    pub fn covers_all(&self, other: &Self) -> bool {
+        self.covers_all_after(other, Day::NONE)
     }
 
     /// Returns whether the context is empty.
@@ -76,80 +121,32 @@ impl Context {
         self.vector.is_empty() && self.early.is_empty() && self.floor.is_none()
     }
 
-    /// Returns whether the context includes `dot`.
-    #[must_use]
-    pub fn covers(&self, dot: Dot) -> bool {
-        self.covers_range(dot.actor, dot.n.saturating_sub(1), dot.n)
-    }
-
-    /// Returns whether the context includes every dot of `other`.
-    #[must_use]
-    pub fn covers_all(&self, other: &Self) -> bool {
-        self.covers_all_after(other, Day::NONE)
-    }
-
-    /// Returns whether the context includes every dot of `other`, except those of the actors that
-    /// have ended by `day`.
-    #[must_use]
-    pub fn covers_all_after(&self, other: &Self, day: Day) -> bool {
-        let is_covered = |(actor, lo, hi): (Actor, _, _)| {
-            actor.has_ended_by(day) || self.covers_range(actor, lo, hi)
-        };
-        other.floor <= self.floor.max(day) && other.ranges().all(is_covered)
-    }
-
-    /// Adds one dot.
-    pub fn insert(&mut self, dot: Dot) {
-        self.insert_range(dot.actor, dot.n.saturating_sub(1), dot.n);
-    }
-
-    /// Adds the dots `lo + 1..=hi` of `actor`; none if `lo >= hi`.
-    pub fn insert_range(&mut self, actor: Actor, lo: u64, hi: u64) {
-        let known = self.vector.get(&actor).copied().unwrap_or(0);
-        if hi <= lo || hi <= known || actor.has_ended_by(self.floor) {
-            return;
-        }
-        let mut lo = lo;
-        let mut hi = hi;
-        while let Some((end, start)) = self.early_touching(actor, lo, hi) {
-            self.early.remove(&end);
-            lo = lo.min(start);
-            hi = hi.max(end.n);
-        }
-        if lo <= known {
-            self.vector.insert(actor, hi);
-        } else {
-            self.early.insert(Dot { actor, n: hi }, lo);
-        }
-    }
-
-    /// Adds every dot of `other`.
-    pub fn join(&mut self, other: &Self) {
-        self.raise(other.floor);
-        for (actor, lo, hi) in other.ranges() {
-            self.insert_range(actor, lo, hi);
-        }
-    }
-
-    /// Returns the dots that `other` does not include. A floor cannot have holes: one above that of
-    /// `other` stays whole.
+    /// Returns the dots that `other` does not include. A floor cannot have holes, so a floor above
+    /// that of `other` stays whole, although `other` may include some of its dots.
     #[must_use]
     pub fn minus(&self, other: &Self) -> Self {
-        self.minus_within(other, &mut { usize::MAX }).unwrap_or_default()
+        let mut unlimited = usize::MAX;
+        self.minus_within(other, &mut unlimited).unwrap_or_default()
     }
 
-    /// Does the same as `minus`, and takes one of `splits_left` for each range that it splits.
-    /// Returns `None` as soon as none is left.
+    /// Does the same as `minus`, but bounds the size of the result. Cutting dots out of the middle
+    /// of a range splits it in two, and uses up one of `splits_left`. Returns `None` if more splits
+    /// are needed.
     pub(crate) fn minus_within(&self, other: &Self, splits_left: &mut usize) -> Option<Self> {
-        let mut rest =
-            Self::of_floor(if self.floor > other.floor { self.floor } else { Day::NONE });
-        for (actor, lo, hi) in
-            self.ranges().filter(|(actor, _, _)| !actor.has_ended_by(other.floor))
-        {
-            let known = other.vector.get(&actor).copied().unwrap_or(0);
-            let mut from = lo.max(known);
+        let floor = if self.floor > other.floor { self.floor } else { Day::NONE };
+        let mut rest = Self::of_floor(floor);
+
+        for (actor, lo, hi) in self.ranges() {
+            if actor.has_ended_by(other.floor) {
+                continue;
+            }
+
+            // Walk through the range from left to right, and keep what lies between the ranges of
+            // `other`. The dots up to `from` are done.
+            let mut from = lo.max(other.vector_entry(actor));
             for (end, start) in other.early_from(actor, from).take_while(|(_, start)| *start < hi) {
-                *splits_left = splits_left.checked_sub(usize::from(from < start && end.n < hi))?;
+                let is_split = from < start && end.n < hi;
+                *splits_left = splits_left.checked_sub(usize::from(is_split))?;
                 rest.insert_range(actor, from, start);
                 from = from.max(end.n);
             }
@@ -158,17 +155,33 @@ impl Context {
         Some(rest)
     }
 
-    /// Returns the highest number of `actor`'s dots; 0 if there is none, or if the floor stands for
-    /// them.
-    #[must_use]
-    pub fn max(&self, actor: Actor) -> u64 {
-        let early = self
-            .early
-            .last_up_to(&Dot { actor, n: u64::MAX })
-            .filter(|(end, _)| end.actor == actor);
-        early.map_or_else(|| self.vector.get(&actor).copied().unwrap_or(0), |(end, _)| end.n)
+    /// Returns whether the context includes all of `(lo, hi]`. Touching ranges are always merged,
+    /// so a single one must contain it.
+    fn covers_range(&self, actor: Actor, lo: u64, hi: u64) -> bool {
+        self.vector.get(&actor).is_some_and(|n| hi <= *n)
+            || self.early_from(actor, hi).next().is_some_and(|(_, start)| start <= lo)
+            || actor.has_ended_by(self.floor)
     }
 
+    /// Returns the number up to which no dot of `actor` is missing.
+    fn vector_entry(&self, actor: Actor) -> u64 {
+        self.vector.get(&actor).copied().unwrap_or(0)
+    }
+
+    /// Returns the first range after a gap that `(lo, hi]` of `actor` overlaps or touches.
+    fn early_touching(&self, actor: Actor, lo: u64, hi: u64) -> Option<(Dot, u64)> {
+        self.early_from(actor, lo).next().filter(|(_, start)| *start <= hi)
+    }
+
+    /// Returns the ranges after a gap of `actor` that end at `n` or later: `{actor, hi} -> lo`.
+    fn early_from(&self, actor: Actor, n: u64) -> impl Iterator<Item = (Dot, u64)> + Clone {
+        let later = self.early.starting_at(&Dot { actor, n }).map(|(end, lo)| (*end, *lo));
+        later.take_while(move |(end, _)| end.actor == actor)
+    }
+}
+
+// Views of the ranges, for validation, repair and size estimates.
+impl Context {
     /// Returns every range `(actor, lo, hi]`: first the vector entries (`lo` = 0), then the ranges
     /// after a gap, each in actor order. The floor is not among them.
     pub fn ranges(&self) -> impl Iterator<Item = (Actor, u64, u64)> {
@@ -192,18 +205,57 @@ impl Context {
         self.early.len()
     }
 
+    /// Returns the number of ranges, including vector entries.
+    #[must_use]
+    pub fn ranges_count(&self) -> usize {
+        self.vector.len() + self.early.len()
+    }
+
+    /// Returns the bytes that the ranges take in memory. The encoded context has fewer.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        self.ranges_count() * size_of::<(Dot, u64)>()
+    }
+
+    /// Returns the highest number of `actor`'s dots; 0 if there is none, or if the floor stands for
+    /// them.
+    #[must_use]
+    pub fn max(&self, actor: Actor) -> u64 {
+        match self.early.last_up_to(&Dot { actor, n: u64::MAX }) {
+            Some((end, _)) if end.actor == actor => end.n,
+            Some(_) | None => self.vector_entry(actor),
+        }
+    }
+
     /// Returns the end of the range that includes `dot`; `None` if the context does not include it.
     #[must_use]
     pub fn end_of_range(&self, dot: Dot) -> Option<u64> {
         if dot.actor.has_ended_by(self.floor) {
             return Some(u64::MAX);
         }
-        let first = self.vector.get(&dot.actor).copied().filter(|n| dot.n <= *n);
-        first.or_else(|| {
-            self.early_from(dot.actor, dot.n)
-                .next()
-                .filter(|(_, lo)| *lo < dot.n)
-                .map(|(end, _)| end.n)
+        if let Some(&vector_end) = self.vector.get(&dot.actor)
+            && dot.n <= vector_end
+        {
+            return Some(vector_end);
+        }
+        let (end, lo) = self.early_from(dot.actor, dot.n).next()?;
+        (lo < dot.n).then_some(end.n)
+    }
+
+    /// Returns every actor once, in order.
+    pub fn actors(&self) -> impl Iterator<Item = Actor> {
+        // Merge two sorted lists. An actor can be in both, and in the first one several times.
+        let mut gapped = self.early.keys().map(|end| end.actor).peekable();
+        let mut dense = self.vector.keys().copied().peekable();
+        std::iter::from_fn(move || {
+            let next = match (dense.peek(), gapped.peek()) {
+                (Some(a), Some(b)) => *a.min(b),
+                (Some(a), None) | (None, Some(a)) => *a,
+                (None, None) => return None,
+            };
+            dense.next_if_eq(&next);
+            while gapped.next_if_eq(&next).is_some() {}
+            Some(next)
         })
     }
 
@@ -220,202 +272,16 @@ impl Context {
         part
     }
 
-    /// Returns the bytes that the ranges take in memory. The encoded context has fewer.
+    /// Returns the context with all dots of each actor up to its highest one. An actor numbers its
+    /// writes in order, so a dot in a context that a node has sealed proves that the earlier ones
+    /// are in the past, too. A client may remove them.
     #[must_use]
-    pub fn weight(&self) -> usize {
-        self.ranges_count() * size_of::<(Dot, u64)>()
-    }
-
-    /// Returns the number of ranges, including vector entries.
-    #[must_use]
-    pub fn ranges_count(&self) -> usize {
-        self.vector.len() + self.early.len()
-    }
-
-    /// Returns every actor once, in order.
-    pub fn actors(&self) -> impl Iterator<Item = Actor> {
-        let mut gapped = self.early.keys().map(|end| end.actor).peekable();
-        let mut dense = self.vector.keys().copied().peekable();
-        std::iter::from_fn(move || {
-            let next = match (dense.peek(), gapped.peek()) {
-                (Some(a), Some(b)) => *a.min(b),
-                (Some(a), None) | (None, Some(a)) => *a,
-                (None, None) => return None,
-            };
-            dense.next_if_eq(&next);
-            while gapped.next_if_eq(&next).is_some() {}
-            Some(next)
-        })
-    }
-
-    /// Returns the canonical bytes: `[actors, ranges]` or `[actors, ranges, floor]`, as in
-    /// `docs/formats/object.md`.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        self.write_with_actors(&mut out);
-        out
-    }
-
-    /// Decodes the bytes from `encode`.
-    ///
-    /// # Errors
-    /// The input is not exactly one canonical context.
-    pub fn decode(input: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(input);
-        let context = Self::read_with_actors(&mut reader)?;
-        reader.finish()?;
-        Ok(context)
-    }
-
-    pub(crate) fn write_with_actors(&self, out: &mut Vec<u8>) {
-        let actors = ActorTable::new(self.actors());
-        write_array(out, 2 + usize::from(!self.floor.is_none()));
-        actors.write(out);
-        self.write(out, &actors);
-    }
-
-    pub(crate) fn read_with_actors(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let parts = reader.array()?;
-        if parts != 2 && parts != 3 {
-            return Err(DecodeError::expected("[actors, ranges]"));
+    pub fn without_gaps(&self) -> Self {
+        let mut filled = self.clone();
+        for (actor, _, hi) in self.ranges() {
+            filled.insert_range(actor, 0, hi);
         }
-        let actors = ActorTable::read(reader)?;
-        let context = Self::read(reader, &actors, parts == 3)?;
-        if !actors.iter().eq(context.actors()) {
-            return Err(DecodeError::not_canonical(
-                "the actor table must have exactly the actors used",
-            ));
-        }
-        Ok(context)
-    }
-
-    /// Writes one entry for each actor of the table: `n` for a plain vector entry (0 = none),
-    /// otherwise the bounds `[lo, hi, lo, hi, ...]`. The floor follows, if there is one.
-    pub(crate) fn write(&self, out: &mut Vec<u8>, actors: &ActorTable) {
-        write_array(out, actors.len());
-        for actor in actors.iter() {
-            self.write_entry(out, actor);
-        }
-        self.write_floor(out);
-    }
-
-    pub(crate) fn write_entry(&self, out: &mut Vec<u8>, actor: Actor) {
-        let dense = self.vector.get(&actor).copied().unwrap_or(0);
-        let gapped = self.early_from(actor, 0);
-        let count = gapped.clone().count();
-        if count == 0 {
-            write_uint(out, dense);
-            return;
-        }
-        write_array(out, 2 * (count + usize::from(dense > 0)));
-        if dense > 0 {
-            write_uint(out, 0);
-            write_uint(out, dense);
-        }
-        for (end, lo) in gapped {
-            write_uint(out, lo);
-            write_uint(out, end.n);
-        }
-    }
-
-    pub(crate) fn write_floor(&self, out: &mut Vec<u8>) {
-        if !self.floor.is_none() {
-            write_uint(out, self.floor.0.into());
-        }
-    }
-
-    pub(crate) fn read(
-        reader: &mut Reader<'_>,
-        actors: &ActorTable,
-        has_floor: bool,
-    ) -> Result<Self, DecodeError> {
-        let mut context = Self::default();
-        if reader.array()? != actors.len() {
-            return Err(DecodeError::not_canonical("one context entry for each actor"));
-        }
-        for actor in actors.iter() {
-            context.read_entry(reader, actor)?;
-        }
-        if has_floor {
-            context.floor = Day(u16::try_from(reader.uint()?).unwrap_or(0));
-            if context.floor.is_none()
-                || context.actors().any(|actor| actor.has_ended_by(context.floor))
-            {
-                return Err(DecodeError::not_canonical(
-                    "a floor is a day, and its actors have no entries",
-                ));
-            }
-        }
-        Ok(context)
-    }
-
-    /// Adds the entry of an actor that this context does not have yet.
-    pub(crate) fn read_entry(
-        &mut self,
-        reader: &mut Reader<'_>,
-        actor: Actor,
-    ) -> Result<(), DecodeError> {
-        if reader.kind()? != Kind::Unsigned {
-            return self.read_bounds(reader, actor);
-        }
-        let n = reader.uint()?;
-        if n > 0 {
-            self.vector.insert(actor, n);
-        }
-        Ok(())
-    }
-
-    /// Passes over the entry of an actor. Returns whether it has dots.
-    pub(crate) fn skip_entry(reader: &mut Reader<'_>) -> Result<bool, DecodeError> {
-        if reader.kind()? == Kind::Unsigned {
-            return Ok(reader.uint()? > 0);
-        }
-        (0..reader.array()?).try_for_each(|_| reader.uint().map(drop))?;
-        Ok(true)
-    }
-
-    fn read_bounds(&mut self, reader: &mut Reader<'_>, actor: Actor) -> Result<(), DecodeError> {
-        let count = reader.array()?;
-        let mut below = None;
-        for _ in 0..count / 2 {
-            let lo = reader.uint()?;
-            let hi = reader.uint()?;
-            if hi <= lo || below.is_some_and(|below| lo <= below) {
-                return Err(DecodeError::not_canonical(
-                    "ranges must be in ascending order and not touch",
-                ));
-            }
-            below = Some(hi);
-            if lo == 0 {
-                self.vector.insert(actor, hi);
-            } else {
-                self.early.insert(Dot { actor, n: hi }, lo);
-            }
-        }
-        if count % 2 == 1 || self.gaps_count(actor) == 0 {
-            return Err(DecodeError::not_canonical(
-                "bounds must be in pairs, and only for actors with a gap",
-            ));
-        }
-        Ok(())
-    }
-
-    fn covers_range(&self, actor: Actor, lo: u64, hi: u64) -> bool {
-        self.vector.get(&actor).is_some_and(|n| hi <= *n)
-            || self.early_from(actor, hi).next().is_some_and(|(_, start)| start <= lo)
-            || actor.has_ended_by(self.floor)
-    }
-
-    /// Returns the first range after a gap that `(lo, hi]` of `actor` overlaps or touches.
-    fn early_touching(&self, actor: Actor, lo: u64, hi: u64) -> Option<(Dot, u64)> {
-        self.early_from(actor, lo).next().filter(|(_, start)| *start <= hi)
-    }
-
-    /// Returns the ranges after a gap of `actor` that end at `n` or later: `{actor, hi} -> lo`.
-    fn early_from(&self, actor: Actor, n: u64) -> impl Iterator<Item = (Dot, u64)> + Clone {
-        let later = self.early.starting_at(&Dot { actor, n }).map(|(end, lo)| (*end, *lo));
-        later.take_while(move |(end, _)| end.actor == actor)
+        filled
     }
 }
 
@@ -429,28 +295,26 @@ impl FromIterator<Dot> for Context {
     }
 }
 
-impl Serialize for Context {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.encode())
-    }
-}
-
-impl<'de> Deserialize<'de> for Context {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let bytes = serde_bytes::ByteBuf::deserialize(deserializer)?;
-        Self::decode(&bytes).map_err(serde::de::Error::custom)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::msgpack::DecodeError;
 
     const A: Actor = Actor(1);
     const B: Actor = Actor(2);
 
     fn ranges(context: &Context) -> Vec<(Actor, u64, u64)> {
         context.ranges().collect()
+    }
+
+    /// The example in the header of this file.
+    #[test]
+    fn a_late_dot_closes_its_gap() {
+        let mut context: Context = [1, 2, 4].map(|n| Dot { actor: A, n }).into_iter().collect();
+        context.insert(Dot { actor: B, n: 1 });
+        assert_eq!(ranges(&context), [(A, 0, 2), (B, 0, 1), (A, 3, 4)]);
+        context.insert(Dot { actor: A, n: 3 });
+        assert_eq!(ranges(&context), [(A, 0, 4), (B, 0, 1)]);
     }
 
     #[test]

@@ -382,12 +382,12 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
         mut self,
         seed: T,
     ) -> Result<T::Value, Failed> {
-        self.holds()?;
+        self.expect_content()?;
         seed.deserialize(self.decoder)
     }
 
     fn tuple_variant<V: Visitor<'de>>(mut self, _: usize, visitor: V) -> Result<V::Value, Failed> {
-        self.holds()?;
+        self.expect_content()?;
         self.decoder.items(visitor)
     }
 
@@ -396,14 +396,14 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Failed> {
-        self.holds()?;
+        self.expect_content()?;
         self.decoder.fields(visitor)
     }
 }
 
 impl<'de> Variant<'_, 'de> {
     /// Checks that the variant has content.
-    fn holds(&mut self) -> Result<(), Failed> {
+    fn expect_content(&mut self) -> Result<(), Failed> {
         if self.is_unit {
             return Err(self.decoder.wrong(DecodeError::expected("the content of the variant")));
         }

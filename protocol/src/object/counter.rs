@@ -1,11 +1,15 @@
 //! A counter: one cell for each actor. Merging takes the greater value of every number in a cell.
 //!
+//! This is a PN-counter that can also be reset. For example, A adds 5, and B reads 5 and resets the
+//! counter while A adds 2 more. A's cell becomes `p = 7`, and B's delta sets `pr = 5` in that cell.
+//! In either order of arrival, the value is 7 - 5 = 2. A repeated delta changes nothing, because it
+//! carries totals and not amounts.
+//!
 //! Shape: `p` and `n` are an actor's running totals of additions and subtractions. The floors `pr`
-//! and `nr` are the parts of these totals that resets have seen.
-//! The value is the sum of `(max(p, pr) - pr) - (max(n, nr) - nr)` over all cells. So a reset
-//! removes exactly the part that its client saw, and concurrent additions stay.
-//! Source: docs/design/data-model.md#types.
-//! The cells of ended actors are summed; see `sum`.
+//! and `nr` are the parts of these totals that resets have seen. The value is the sum of `(max(p,
+//! pr) - pr) - (max(n, nr) - nr)` over all cells. So a reset removes exactly the part that its
+//! client saw, and concurrent additions stay.
+//! Source: docs/design/data-model.md#types. The cells of ended actors are summed; see `sum`.
 //! Invariant: no cell has only totals and floors of zero.
 
 mod sum;
@@ -86,7 +90,7 @@ impl Cell {
 
     /// Returns the part that is not reset, limited to the range of `i64`.
     pub(crate) fn value(&self) -> i64 {
-        held(self.balance())
+        clamp_to_i64(self.balance())
     }
 
     fn balance(&self) -> i128 {
@@ -173,7 +177,7 @@ impl Counter {
     /// Returns the sum of the cells, limited to the range of `i64`.
     #[cfg(test)]
     pub(crate) fn value(&self) -> i64 {
-        held(self.cells.values().map(Cell::balance).sum())
+        clamp_to_i64(self.cells.values().map(Cell::balance).sum())
     }
 
     /// Returns the sum of the live cells that are not dated before `cutoff`; `None` if there is
@@ -248,7 +252,7 @@ impl Counter {
 }
 
 /// Limits the sum to the range of `i64`.
-pub(super) fn held(sum: i128) -> i64 {
+pub(super) fn clamp_to_i64(sum: i128) -> i64 {
     sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::object::body::Body;
-use crate::object::counter::held;
+use crate::object::counter::clamp_to_i64;
 use crate::object::join::DotStore;
 use crate::object::projection::shown_entries;
 use crate::object::{Conflict, Element, Object, Value, View};
@@ -92,7 +92,7 @@ impl Object {
                 .into_iter()
                 .filter_map(|cutoff| body.counter.sum_since(cutoff))
             {
-                visit(FieldContent::Counter(held(sum)));
+                visit(FieldContent::Counter(clamp_to_i64(sum)));
             }
         }
         for (element, _) in body.set.iter() {

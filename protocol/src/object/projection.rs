@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::causality::Dot;
 use crate::object::body::Body;
-use crate::object::counter::held;
+use crate::object::counter::clamp_to_i64;
 use crate::object::join::DotStore;
 use crate::object::register::{Entry, winner};
 use crate::object::{Element, MARKER_FIELD, Object, Value};
@@ -107,8 +107,10 @@ pub(super) fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallT
         .counter
         .sum_since(cutoff)
         .filter(|_| !has_base(|value| value.integer().is_some()))
-        .map(held);
+        .map(clamp_to_i64);
 
+    // Equal siblings show once. In a field, values are ordered by date and have their edits
+    // applied.
     let mut values: Vec<Value> = Vec::with_capacity(entries.len());
     if is_field {
         entries.sort_by_key(|entry| entry.hlc);
@@ -139,6 +141,9 @@ pub(super) fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallT
     views.extend((!elements.is_empty()).then_some(View::Set(elements)));
     views.extend(sum.map(View::Counter));
     views.extend((!fields.is_empty()).then_some(View::Map(fields)));
+
+    // Concurrent writes can leave several types at one place. Sets and counters come first, and the
+    // others in the order of their latest writes.
     if is_dated && views.len() > 1 {
         let [value, flag, field] = last_writes(body, conflict, wall);
         views.sort_by_key(|view| match view {

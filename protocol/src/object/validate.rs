@@ -1,15 +1,20 @@
-//! Validation: checks a client's operation against the limits. Nothing else checks them.
+//! Validation: checks a client's operation against the limits. Nothing else checks them: `merge`
+//! never refuses, because the two sides of a network partition may exceed a limit together, and
+//! must still become equal.
 //!
 //! Shape: cheap checks on the delta come first. The merged state is computed only when an object is
 //! near a limit. Expired values do not count, neither as content of another type nor as siblings.
-//! Invariants: a limit refuses only an operation that brings more of what the limit counts. So an
-//! operation that is already applied is accepted again, unless it holds more than one write can
-//! bring. A removal adds to the context, so it has a reserve beyond the limits, which is bounded.
-//! Beyond that reserve, an operation cannot pay for new content by removing other content: several
-//! replicas could accept such swaps at once, each for the same removal, and the object would grow
-//! without end. A greater value under a known dot is new content, too, and the same holds for
-//! removals that wait for missing writes. `merge` never refuses: the two sides of a split network
-//! may exceed a limit together, and must still become equal.
+//!
+//! # Invariants
+//!
+//! - A limit refuses only an operation that brings more of what the limit counts. So a retry of an
+//!   applied operation is accepted, unless it holds more than one write can bring.
+//! - A removal may exceed a limit by a bounded *reserve*. It adds to the context, so without the
+//!   reserve a full object could never be emptied.
+//! - Beyond that reserve, an operation cannot pay for new content by removing other content.
+//!   Several replicas could accept such swaps at once, each for the same removal, and the object
+//!   would grow without end.
+//! - A greater value under a known dot is new content, and so are pending removals (`gone.rs`).
 
 mod type_check;
 
@@ -198,6 +203,8 @@ pub fn validate_concurrent(
     validate_splits(current, delta, limits)?;
     admission.gone(&current.body)?;
     admission.body(&current.body, &delta.body, &mut Vec::new())?;
+
+    // The usual case: object and delta fit side by side, so there is no need to preview the merge.
     let fits = current.weight() + delta.weight() <= limits.object_bytes_max
         && current.gone.reserved_weight() + delta.gone.reserved_weight()
             <= limits.object_bytes_max / GONE_DIVISOR
@@ -266,6 +273,7 @@ fn validate_joined(
     // be sent again and again, so the other checks come first.
     validate_history(current, delta, &current.history_with(delta), limits, true)?;
 
+    // Decide whether the delta counts as a removal, and may therefore use the reserve.
     let joined = current.outline_with(delta);
     let cells = current.body.counter.live_count_after(&delta.body.counter)
         + current.body.live_cells_below_after(&delta.body);
@@ -273,6 +281,7 @@ fn validate_joined(
         || joined.weight == current.weight && cells < current.body.live_cells()
         || delta.is_vacant() && delta.has_marks();
 
+    // The preview has only the actors that the delta names. The others keep their ranges.
     let known = current.context.of_actors(joined.context.actors());
     let ranges_count =
         current.context.ranges_count() - known.ranges_count() + joined.context.ranges_count();
@@ -303,7 +312,7 @@ const fn limit(max: usize, removes: bool) -> usize {
     if removes { max.saturating_add(max.div_ceil(RESERVE_DIVISOR)) } else { max }
 }
 
-/// Checks the context and the waiting removals of `joined`, which has those parts of the merge that
+/// Checks the context and the pending removals of `joined`, which has those parts of the merge that
 /// `delta` changes.
 fn validate_history(
     current: &Object,
@@ -327,6 +336,7 @@ fn validate_history(
         return Err(ValidationError::TooManyRemovals { bytes, bytes_max });
     }
 
+    // Each actor has at least one range, so sessions are counted only if there are many ranges.
     let sessions = |context: &Context| context.actors().filter(|actor| actor.is_session()).count();
     let added = sessions(&joined.context) - sessions(&known);
     let sessions_max = with_reserve(limits.session_actors_max);
@@ -529,6 +539,8 @@ impl<'a> Validation<'a> {
         let all = (current.register.len(), spared(&current.register, end).count());
         let count_max = self.limits.siblings_max;
         for ((before, kept), count_max) in [(shown, count_max), (all, count_max * EXPIRED_FACTOR)] {
+            // Moderately over the limit, a write is accepted if it replaces as many siblings as it
+            // adds.
             let count = kept + added;
             if count > count_max && (count > before || count > count_max * SIBLINGS_EXCHANGE_FACTOR)
             {
@@ -581,7 +593,9 @@ pub(crate) const CROWDED_GAPS_MAX: usize = 1;
 /// A delta may have this many more gaps than its object, even if the limit of gaps is low.
 const CLOSED_GAPS_MIN: usize = 4_096;
 /// Up to this many times the limit of siblings, a write may replace some of them. Beyond that, it
-/// must replace nearly all. Guess: more than the sides of a split network accept together.
+/// must replace nearly all. Guess: more than the sides of a network partition accept together. A
+/// smaller value would refuse ordinary writes after a partition. A larger one lets concurrent
+/// writes pile up more siblings.
 const SIBLINGS_EXCHANGE_FACTOR: usize = 4;
 /// A register can have this many times as many siblings if most of them have expired.
 const EXPIRED_FACTOR: usize = 16;
@@ -1171,7 +1185,7 @@ mod tests {
             joined.merge_into(write);
         }
         assert!(joined.weight() <= writes.iter().map(Object::weight).sum(), "{}", joined.weight());
-        assert!(joined.swells_when_encoded() && !whole.swells_when_encoded());
+        assert!(joined.has_oversized_encoding() && !whole.has_oversized_encoding());
         assert_eq!(merge(&row, &joined), whole);
     }
 

@@ -104,7 +104,7 @@ impl FieldSet {
             path.push(name);
             // The text is stored as it is, so each repetition could bring `max_bytes` again.
             if !is_new {
-                return Err(WriteRefusal::Unfit {
+                return Err(WriteRefusal::InvalidContent {
                     field: WriteRefusal::name(path),
                     rule: "one value".into(),
                 });
@@ -300,7 +300,7 @@ impl FieldRule {
         parts.extend(self.max.as_ref().map(|max| format!("max {max}")));
         parts.extend(self.has_bounds().then(|| "no additions".to_owned()));
         parts.extend(self.max_bytes.map(|max| format!("at most {max} bytes")));
-        Err(WriteRefusal::Unfit {
+        Err(WriteRefusal::InvalidContent {
             field: WriteRefusal::name(path),
             rule: parts.join(", ").to_lowercase(),
         })

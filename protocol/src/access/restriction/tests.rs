@@ -160,18 +160,18 @@ fn merging_and_consistent_keyspaces_take_the_same_json() {
         (r#"{"state":null}"#, "Unlisted"),
         (r#"{"place":{"zip":1}}"#, "Unlisted"),
         (r#"{"place.city":"x"}"#, "Unlisted"),
-        (r#"{"place":null}"#, "Unfit"),
-        (r#"{"title":"ääa"}"#, "Unfit"),
-        (r#"{"title":"\u0061"}"#, "Unfit"),
-        (r#"{"title":1}"#, "Unfit"),
-        (r#"{"votes":{"a":1}}"#, "Unfit"),
-        (r#"{"votes":1e999}"#, "Unfit"),
-        (r#"{"defects":10}"#, "Unfit"),
-        (r#"{"defects":-1}"#, "Unfit"),
-        (r#"{"defects":1.5}"#, "Unfit"),
-        (r#"{"tags":["a",1]}"#, "Unfit"),
-        (r#"{"tags":["a","bc"]}"#, "Unfit"),
-        (r#"{"extra":{"a":{"b":12}}}"#, "Unfit"),
+        (r#"{"place":null}"#, "InvalidContent"),
+        (r#"{"title":"ääa"}"#, "InvalidContent"),
+        (r#"{"title":"\u0061"}"#, "InvalidContent"),
+        (r#"{"title":1}"#, "InvalidContent"),
+        (r#"{"votes":{"a":1}}"#, "InvalidContent"),
+        (r#"{"votes":1e999}"#, "InvalidContent"),
+        (r#"{"defects":10}"#, "InvalidContent"),
+        (r#"{"defects":-1}"#, "InvalidContent"),
+        (r#"{"defects":1.5}"#, "InvalidContent"),
+        (r#"{"tags":["a",1]}"#, "InvalidContent"),
+        (r#"{"tags":["a","bc"]}"#, "InvalidContent"),
+        (r#"{"extra":{"a":{"b":12}}}"#, "InvalidContent"),
     ] {
         let absent = Object::default();
         assert_eq!(
@@ -189,7 +189,7 @@ fn a_consistent_key_takes_each_field_once() {
     for json in [r#"{"title":"aaaa","t\u0069tle":"bbbb"}"#, r#"{"place":{"city":"x","city":"y"}}"#]
     {
         let change = Change::Put { value: Value::json(json), condition: Condition::Absent };
-        assert_eq!(name(fields().check_change(&change, &SPEC, NOW)), "Unfit", "{json}");
+        assert_eq!(name(fields().check_change(&change, &SPEC, NOW)), "InvalidContent", "{json}");
     }
 }
 
@@ -245,19 +245,19 @@ fn no_form_of_write_changes_an_unlisted_field() {
         (patch(r#"{"title":null,"place":{"city":"x"}}"#), "Ok"),
         (at("votes", Operation::CounterAdd { by: 1 }), "Ok"),
         (at("tags", Operation::SetAdd { element: Element::Text("a".into()) }), "Ok"),
-        (at("tags", Operation::SetAdd { element: Element::Int(1) }), "Unfit"),
-        (at("defects", Operation::CounterAdd { by: 1 }), "Unfit"),
+        (at("tags", Operation::SetAdd { element: Element::Int(1) }), "InvalidContent"),
+        (at("defects", Operation::CounterAdd { by: 1 }), "InvalidContent"),
         (at("votes", value("1 ")), "Padded"),
-        (at("title", Operation::Enable), "Unfit"),
-        (at("votes", value(r#"1,"state":2"#)), "Unfit"),
-        (at("votes", Operation::Put { value: bytes }), "Unfit"),
-        (at("place", value(r#"{"zip":2}"#)), "Unfit"),
+        (at("title", Operation::Enable), "InvalidContent"),
+        (at("votes", value(r#"1,"state":2"#)), "InvalidContent"),
+        (at("votes", Operation::Put { value: bytes }), "InvalidContent"),
+        (at("place", value(r#"{"zip":2}"#)), "InvalidContent"),
         (value(r#"{"title":"a"}"#), "NoDocument"),
         (at("state", Operation::CounterAdd { by: 1 }), "Unlisted"),
         (at("state", Operation::SetRemove { element: Element::Int(1) }), "Unlisted"),
         (at(MARKER_FIELD, value("1")), "Unlisted"),
         (at("state", Operation::CounterReset), "ChangesUnlisted"),
-        (at("place", value("{}")), "Unfit"),
+        (at("place", value("{}")), "InvalidContent"),
         (at(MARKER_FIELD, value("{}")), "ChangesUnlisted"),
         (at(MARKER_FIELD, Operation::Delete), "ChangesUnlisted"),
         (patch(r#"{"place":null}"#), "ChangesUnlisted"),
@@ -332,7 +332,7 @@ fn a_new_record_has_half_of_its_ttl_left() {
 fn a_parent_takes_no_value_that_could_hide_a_concurrent_write() {
     let before = served(&Object::default(), &put(r#"{"place":{"city":"x"}}"#));
     for (operation, expected) in
-        [(put(r#"{"place":{}}"#), "Unfit"), (patch(r#"{"place":{"city":null}}"#), "Ok")]
+        [(put(r#"{"place":{}}"#), "InvalidContent"), (patch(r#"{"place":{"city":null}}"#), "Ok")]
     {
         assert_eq!(judge(&fields(), &before, &delta(USER, &before, &operation)), expected);
     }
@@ -395,12 +395,12 @@ fn rules_see_the_members_of_an_atomic_value() {
     for (json, atomic, expected) in [
         (r#"{"state":{"Open":{"until":9}}}"#, &atomic[..], "Ok"),
         (r#"{"state":"Draft"}"#, &atomic, "Ok"),
-        (r#"{"state":{"Open":{"until":10}}}"#, &atomic, "Unfit"),
+        (r#"{"state":{"Open":{"until":10}}}"#, &atomic, "InvalidContent"),
         (r#"{"state":{"Paid":{}}}"#, &atomic, "Unlisted"),
-        (r#"{"state":[{"Paid":{}}]}"#, &atomic, "Unfit"),
+        (r#"{"state":[{"Paid":{}}]}"#, &atomic, "InvalidContent"),
         // Single members would escape the rules, and a parent must not become atomic.
-        (r#"{"state":{"Paid":true}}"#, &[], "Unfit"),
-        (r#"{"place":{"city":"Oslo"}}"#, &atomic, "Unfit"),
+        (r#"{"state":{"Paid":true}}"#, &[], "InvalidContent"),
+        (r#"{"place":{"city":"Oslo"}}"#, &atomic, "InvalidContent"),
         (r#"{"place":{"city":"Oslo"}}"#, &[], "Ok"),
     ] {
         let parts = split(json, Nulls::Store, atomic).unwrap();
@@ -409,7 +409,7 @@ fn rules_see_the_members_of_an_atomic_value() {
 
     let patch = Value::json(r#"{"state":{"Open":{"until":9}}}"#);
     let merged = Change::Patch { patch, filter: None, condition: Condition::Always, parents: None };
-    assert_eq!(name(restriction.check_change(&merged, &SPEC, NOW)), "Unfit");
+    assert_eq!(name(restriction.check_change(&merged, &SPEC, NOW)), "InvalidContent");
 }
 
 #[test]
@@ -418,10 +418,10 @@ fn edits_of_a_consistent_key_meet_the_same_rules() {
     let insert = |element| Operation::SetAdd { element };
     for (field, part, expected) in [
         ("votes", add.clone(), "Ok"),
-        ("defects", add.clone(), "Unfit"),
+        ("defects", add.clone(), "InvalidContent"),
         ("state", add, "Unlisted"),
         ("tags", insert(Element::Text("a".into())), "Ok"),
-        ("tags", insert(Element::Int(1)), "Unfit"),
+        ("tags", insert(Element::Int(1)), "InvalidContent"),
     ] {
         let parts = vec![(vec![field.to_owned()], part)];
         assert_eq!(judge_parts(&fields(), parts), [expected; 2], "{field}");
@@ -429,5 +429,5 @@ fn edits_of_a_consistent_key_meet_the_same_rules() {
 
     // Each member fits into `max_bytes`, but not all of them.
     let members = split(r#"{"extra":{"a":1,"b":2,"c":3}}"#, Nulls::Store, &[]).unwrap();
-    assert_eq!(judge_parts(&fields(), members), ["Unfit"; 2]);
+    assert_eq!(judge_parts(&fields(), members), ["InvalidContent"; 2]);
 }
