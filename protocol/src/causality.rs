@@ -2,8 +2,9 @@
 //!
 //! What: a `Dot` is one event; a `Context` is a set of events; an `EncodedContext` is a context
 //! given to a client, sealed so that it cannot be forged or used for another address.
-//! Sources: docs/design/data-model.md#objects; Almeida, Shoker, Baquero, "Delta State Replicated
-//! Data Types" (2018); Preguiça et al., "Dotted Version Vectors" (2012).
+//! Begin with `causality/context.rs`, and go on with `object.rs`.
+//! Sources: Dynamo §4.4; docs/design/data-model.md#objects; Almeida, Shoker, Baquero, "Delta State
+//! Replicated Data Types" (2018); Preguiça et al., "Dotted Version Vectors" (2012).
 
 mod actors;
 mod context;

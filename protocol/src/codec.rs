@@ -4,6 +4,8 @@
 //! Limits: the frame bounds the length; `decode` refuses trailing bytes and nesting deeper than
 //! `DEPTH_MAX`. `rmp-serde` writes messages, and `decoder` reads them (docs/decisions/0027).
 //! Messages of neighbouring versions can be read, too (docs/formats/evolution.md).
+//! Invariant: decoding returns an error for bad input and never panics, because any client can send
+//! any bytes.
 
 mod decoder;
 

@@ -6,7 +6,7 @@
 //! replica stores is `object::Versioned`.
 //! Source: docs/design/conditional-writes.md; Rystsov (2018), "CASPaxos: Replicated State Machines
 //! without logs".
-//! Invariant: a `IdempotencyKey` gets one outcome, however often and through whichever nodes its
+//! Invariant: an `IdempotencyKey` gets one outcome, however often and through whichever nodes its
 //! write is sent.
 
 use std::fmt;

@@ -18,6 +18,8 @@ impl Distance {
         if round_trip < FAR_FROM {
             return Self::NEAR;
         }
+
+        // A logarithmic scale: the position of the highest bit, refined by the next two bits.
         let micros = round_trip.as_micros();
         let doublings = micros.ilog2();
         Self(4 * doublings + (micros >> (doublings - 2) & 3) as u32)
@@ -35,7 +37,8 @@ impl Distance {
 }
 
 /// The shortest round trip that counts as far. Guess: twice that between the zones of one cloud
-/// region.
+/// region. With a smaller value, nodes of one region would get different distances. With a larger
+/// one, a nearby region would count as local.
 const FAR_FROM: Duration = Duration::from_millis(4);
 
 #[cfg(test)]

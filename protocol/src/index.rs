@@ -3,6 +3,8 @@
 //!
 //! An index lies beside the rows of each replica. It can name keys that no longer match, so a
 //! quorum read decides.
+//! An entry is a *term* (a value of the indexed field) with the key of its row. A row whose terms
+//! are not listed, for example because they are too many, is *wild*: every lookup returns it.
 //! Source: docs/design/storage.md#indexes.
 
 use bytes::Bytes;

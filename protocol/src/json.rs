@@ -25,6 +25,7 @@ pub fn compact(text: &str) -> serde_json::Result<String> {
     let mut bytes = text.bytes().enumerate();
     while let Some((at, byte)) = bytes.next() {
         if byte == b'"' {
+            // Skip to the end of the string. A backslash escapes the byte after it.
             while let Some((_, b'\\')) = bytes.find(|(_, byte)| matches!(byte, b'"' | b'\\')) {
                 bytes.next();
             }

@@ -1,9 +1,22 @@
-//! Types that all parts of Shoal share.
+//! Types that all parts of Shoal share: identities, time, addresses, causal contexts, objects, the
+//! messages between clients and nodes, and their encoding. Begin with `object.rs`.
 //!
-//! What: identities, time, addresses, causal contexts, the causal object, the messages between
-//! clients and nodes, and their encoding. Nothing here does I/O, reads a clock or draws random
-//! numbers, so the same code runs in servers, in the simulator and in browsers.
+//! This crate uses no other crate of Shoal, does no I/O, reads no clock and draws no random
+//! numbers. So nodes, native clients, the simulator and browsers all merge with the same code.
 //! Invariant: builds for `wasm32-unknown-unknown`.
+//!
+//! # Terms that many modules use
+//!
+//! - An *actor* is a writer: a client's *session*, or a node that writes for clients without one
+//!   (`id.rs`). To *mint* is to give a write the actor's next dot.
+//! - An actor has *ended* when its last day is over, and its writes are no longer accepted.
+//!   Tombstone GC may forget the actors that ended by the *horizon*, a day that the cluster agrees
+//!   on (`object/gc.rs`).
+//! - To *bind* an operation is to turn it into a delta, which can be merged (`object/bind.rs`).
+//! - The *date* of a write is its hybrid logical clock timestamp (`Hlc` in `time.rs`).
+//! - A `Place` is a key's address with its keyspace resolved to an id (`address.rs`). Inside an
+//!   object, a *place* is the top level or one map field.
+//! - The *weight* of an object is an estimate of its size in bytes. Limits count it.
 
 #![warn(missing_docs)]
 

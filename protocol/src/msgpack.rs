@@ -4,7 +4,8 @@
 //! every length in its shortest form, so that one value has one encoding. Source: the MessagePack
 //! specification.
 //! Invariant: `Reader` never reads past its input, never allocates by an unchecked count, and
-//! refuses any longer form.
+//! refuses any longer form. Its input is untrusted: a few bytes must not be able to crash a node or
+//! to claim gigabytes.
 
 use bytes::{BufMut, Bytes};
 

@@ -164,8 +164,9 @@ pub enum ReplicaRequest {
         place: Place,
         /// Canonical bytes of the delta.
         delta: Bytes,
-        /// The session that bound the delta, if its client can do without it. A key that is crowded
-        /// for this session refuses the delta with `Crowded`.
+        /// The session that bound the delta, if it is an *optional session*: one that its client
+        /// can drop, and write without. A key that is crowded for this session refuses the delta
+        /// with `Crowded`.
         visitor: Option<Actor>,
         /// As in `client::Write`.
         must_win: bool,

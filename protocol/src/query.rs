@@ -324,6 +324,8 @@ impl<'a> Conjunction<'a> {
     fn locate(self, source: TermSource<'_>) -> Option<TermKey> {
         let mut position = TermKey::NONE;
         for path in self.paths() {
+            // A field can have several terms. Find the first one, in the order of the results, that
+            // meets all comparisons. `Ne` and `Exists` concern the field as a whole.
             let tests: Vec<&Test> = self.tests(path).collect();
             let mut first = None::<Term>;
             let mut is_excluded = false;
@@ -438,7 +440,8 @@ pub const OR_CONDITIONS_MAX: usize = 32;
 /// Most values of an `in`, and of all branches of an `or`. Each is a range of its own in an index.
 pub const CHOICES_MAX: usize = 100;
 /// Longest text in a condition, in bytes. Guess: longer than the names and URLs that people look
-/// up.
+/// up. A larger value makes queries larger and comparisons slower. A smaller one forces more
+/// lookups to use `prefix`.
 pub const OPERAND_BYTES_MAX: usize = 4 << 10;
 /// Most bytes that an error quotes as its place: a path, and what surrounds it.
 const PLACE_BYTES_MAX: usize = FIELD_PATH_BYTES_MAX + 32;

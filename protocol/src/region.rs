@@ -148,9 +148,9 @@ impl Area {
 
 /// Asks the nodes to prove that all earlier writes have reached the other regions.
 ///
-/// Walks compare only owners. So first ask without a sync, until one response shows that no node of
-/// `from` has hints. Then repeat one sync, until one response shows that each of these nodes has an
-/// `unsynced_count` of 0.
+/// Anti-entropy passes (*walks*) compare only owners. So first ask without a sync, until one
+/// response shows that no node of `from` has hints. Then repeat one sync, until one response shows
+/// that each of these nodes has an `unsynced_count` of 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionSync {
     /// A random number. A node counts only walks that began after it first saw this number.

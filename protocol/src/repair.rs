@@ -3,7 +3,7 @@
 //! The rows of a partition form a Merkle tree of key ranges. A node first requests the roots, which
 //! makes a *cut*: a snapshot that later requests read. It then sends the hashes of its own ranges,
 //! level by level, and the peer names those of its ranges that are not among them. The last level
-//! does the same for rows, and brings the objects.
+//! does the same for rows, and brings the objects. One such pass over a partition is a *walk*.
 //! Units: hashes have 64 bits. A *position* is a row key without its partition.
 //! Source: Dynamo §4.7 (Merkle trees); docs/design/repair.md#anti-entropy.
 

@@ -1,5 +1,9 @@
 //! Transactions: actions on several keys of consistent keyspaces, of which all happen or none.
 //!
+//! This is two-phase commit. Each key first gets an *intent*: a lock that holds the key's pending
+//! change. One of the keys, the *anchor*, stores the *record* that decides the outcome. So any node
+//! can finish a transaction whose coordinator has died.
+//!
 //! Shape: a client sends a `Transaction` to any node, and gets a `TransactionOutcome`. The node
 //! carries it out by `steps`, which leave the intents and records of `state` in the ledgers of the
 //! keys.

@@ -1,7 +1,10 @@
 //! Dots: a dot is the `n`-th event of one actor.
 //!
-//! Invariant: a dot always identifies the same mutation of one key; `n` is at least 1. An actor
-//! counts its events on all keys together, so the numbers on one key have gaps.
+//! An actor counts its events on all keys together, so its numbers on one key are not consecutive.
+//! To keep contexts small, each delta also covers the numbers since the actor's previous dot on its
+//! key (`object/bind.rs`).
+//! Invariant: a dot always names the same write to one key; `n` is at least 1. If two writes shared
+//! a dot, a replica that has seen one would discard the other.
 
 use serde::{Deserialize, Serialize};
 

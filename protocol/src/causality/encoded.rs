@@ -1,10 +1,13 @@
 //! Encoded contexts, as clients hold them: sealed, and valid for one address.
 //!
+//! A write removes what its context covers. A forged context, or that of another key, could remove
+//! writes that its client has never read, and even later ones. So a node *seals* each context that
+//! it hands out with a message authentication code (MAC).
+//!
 //! Shape: version (1 B), keyed hash of the full `Place` (8 B), the context's canonical bytes, key
 //! id (1 B), MAC (16 B, keyed blake3 over everything before it). Text form: base64url without
-//! padding. About 12 B per actor.
-//! The context of a read can begin with the totals of its counters: `TOTALS_TAG`, their length
-//! (2 B), and the `SeenTotals`. These are not sealed.
+//! padding. About 12 B per actor. The context of a read can begin with the totals of its counters:
+//! `TOTALS_TAG`, their length (2 B), and the `SeenTotals`. These are not sealed.
 //! Invariant: `open` returns only contexts that were sealed with the cluster's key for this place.
 
 use std::borrow::Cow;

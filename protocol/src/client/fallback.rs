@@ -1,7 +1,7 @@
 //! The fallback of a write: what its sender does when a key refuses the form that a session has
 //! bound.
 //!
-//! Example: the 201st visitor adds 1 to a counter. The key remembers 200 sessions, so it responds
+//! Example: the 201st session adds 1 to a counter. The key remembers 200 sessions, so it responds
 //! with `Crowded`.
 //! 1. `Fallback::after` says `WithoutSession`.
 //! 2. The sender makes an `Operate` of the same operation, and sends its `into_fallback`. A replica

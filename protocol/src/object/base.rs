@@ -11,7 +11,8 @@
 use crate::object::{ContentType, Element, TypeTag, Value};
 
 /// Most bytes of the arrays whose elements are checked for one operation. Guess: reading them takes
-/// half a millisecond.
+/// half a millisecond. A larger value lets one operation occupy the node for longer. With a smaller
+/// one, more arrays are judged by their first elements alone.
 pub(super) const BASES_BYTES_MAX: usize = 64 << 10;
 
 impl Value {

@@ -1,8 +1,19 @@
 //! Binding: turns an operation into a delta before it is first sent.
 //!
-//! Shape: the delta follows from the operation, the minter's next dot, and the object that the
-//! minter has observed. Every retry sends the same bytes. The delta covers `(prev, dot]` of its own
-//! actor, so a lost earlier delta shows as a gap in the context.
+//! An operation such as "remove `x`" means something else each time that it runs. A delta names
+//! exact dots, so it can be repeated and reordered: every retry sends the same bytes. The *minter*
+//! is the actor that binds. The delta follows from the operation, the minter's next dot (`Mint`),
+//! and the object that the minter has *observed*, that is, read or written before.
+//!
+//! For example, A has observed a set with `x` under `B:1`, and its previous dot is `A:1`. Either of
+//! these operations would get the dot `A:2`:
+//!
+//! - "Add `y`" becomes the context `{A:2}` and the body `y -> A:2`.
+//! - "Remove `x`" becomes the context `{A:2}`, an empty body, and a pending removal (`gone.rs`) of
+//!   the observed context at `x`. A concurrent addition of `x` is not in that context, and stays.
+//!
+//! The delta covers `(prev, dot]` of its own actor, so a lost earlier delta shows as a gap in the
+//! context.
 //! Source: docs/design/data-model.md#binding.
 //! Invariants: whole writes, and `Replace` and `Delete` at the top level, cover the whole observed
 //! context, because a client may hold nothing but an encoded context. The exception is an observer
@@ -190,16 +201,24 @@ impl<'a> Binding<'a> {
     fn delta(mut self, operation: &Operation) -> Result<Object, BindError> {
         let whole = self.whole;
         let Mint { dot: last, prev, .. } = self.mint;
+
+        // A patch has a dot for each part. `Mint` names the last one, and binding begins at the
+        // first.
         self.mint.dot.n = last.n.saturating_sub(operation.dots_count() - 1);
         if prev >= self.mint.dot.n {
             return Err(BindError::PrevNotBelowDot { prev, dot: self.mint.dot.n });
         }
         self.context.insert_range(last.actor, prev, last.n);
 
+        // Counters have no dots, so a reset is bound to the observed totals. These can include
+        // additions that the author has not seen, which must survive it.
         let mut body = self.observed.sparing_new_actors(self.top_level(operation)?, self.seen);
         if let Some(totals) = self.seen_totals.filter(|_| body.has_cells()) {
             body = totals.limit_resets(&body, &self.observed.context.minus(self.seen), &[]);
         }
+
+        // An addition gives its counter cell a new date. If the cell has expired, it is reset
+        // first, or its old additions would count again.
         let revived = whole.body.revived_by(&body).joined(self.restart_expired(operation, whole));
         self.gone.settle(&self.context);
         let mut delta =
@@ -233,9 +252,12 @@ impl<'a> Binding<'a> {
         }
     }
 
-    /// `here` is what is observed at this place.
+    /// Binds an operation at the current path. `here` is what is observed at this place.
     fn at(&mut self, operation: &Operation, here: &Body) -> Result<Body, BindError> {
         let mint = self.mint;
+
+        // Flags, elements and additions are dated only in a field, where they are compared with
+        // its other content and its expiry.
         let date = if self.path.is_empty() { Hlc::default() } else { mint.hlc };
         match operation {
             // A value from a wrong clock would win until its date is reached. So would those that

@@ -4,7 +4,8 @@
 //! `gone` only if there are any. A dot names its actor by the actor's index in the table `actors`.
 //! `docs/formats/object.md` describes every byte.
 //! Invariant: an object has exactly one encoding, and `decode` accepts no other:
-//! `decode(bytes)?.encode() == bytes`.
+//! `decode(bytes)?.encode() == bytes`. Replicas compare hashes of these bytes, so a second encoding
+//! would make equal objects look different.
 
 mod overwriting;
 pub(super) mod skim;

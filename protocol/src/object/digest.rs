@@ -2,8 +2,8 @@
 //!
 //! Shape: the first 128 bits of keyed blake3 over the object's place (every part with its length)
 //! and its canonical bytes.
-//! Invariant: replicas with equal objects have equal digests. A bucket of a Merkle tree adds its
-//! digests modulo 2^128.
+//! Invariant: replicas with equal objects have equal digests. A key range of a Merkle tree adds its
+//! digests modulo 2^128, so one row can be replaced without reading the others.
 
 use std::fmt;
 

@@ -74,8 +74,8 @@ impl<V: Payload> DotMap<V> {
         kept
     }
 
-    /// Returns the entries that a merge of `delta` can change, which removes `dots`, and one more:
-    /// what is not empty without them must not look so.
+    /// Returns the entries that a merge of `delta` can change, which removes `dots`, and one more
+    /// if there is one. Without that, the copy could become empty although the original would not.
     pub(crate) fn touched(&self, delta: &Self, dots: &[Dot]) -> Self {
         let mut touched = Self::default();
         for dot in dots.iter().copied().chain(delta.dots()) {
@@ -148,6 +148,7 @@ impl<V: Payload> DotStore for DotMap<V> {
     }
 
     fn merge(&mut self, other: &Self, join: &mut Join<'_>, covered: &[Dot]) {
+        // A dot that the other side has seen, and does not hold, was removed there.
         if !self.is_empty() {
             for dot in covered {
                 if !other.contains(*dot)
@@ -158,20 +159,26 @@ impl<V: Payload> DotStore for DotMap<V> {
             }
         }
 
+        // Most registers have one value, so allocate only what is needed.
         if self.is_empty() {
             self.0 = SortedMap::for_count(other.len());
         }
+
         for (dot, value) in &other.0 {
             match self.0.get_mut(dot) {
+                // Live on both sides, with different values. This is rare: see the header.
                 Some(mine) if *mine < *value => {
                     join.change(mine.weight(), value.weight());
                     *mine = value.clone();
                 }
+                // Live on both sides.
                 Some(_) => {}
+                // A write that is new to this replica.
                 None if !join.has_seen(*dot) => {
                     join.gain(DOT_WEIGHT + value.weight());
                     self.0.insert(*dot, value.clone());
                 }
+                // Seen here and removed since: the other side is outdated.
                 None => {}
             }
         }

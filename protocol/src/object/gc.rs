@@ -1,5 +1,9 @@
 //! Tombstone garbage collection: drops what an object remembers of actors that have ended.
 //!
+//! The context is the tombstone of everything that was removed, and it grows with each actor that
+//! writes the key. Once all replicas have all writes of the actors that ended by some day, the
+//! *horizon*, that one day can stand for all their dots. It is the context's *floor*.
+//!
 //! Shape: `purge` raises the floor of the context, which replaces the entries of the ended actors,
 //! and sums their counter cells. The result is an ordinary state of the object. It claims to have
 //! all writes of these actors, so a merge with it removes those that it lacks.
@@ -64,6 +68,8 @@ impl Object {
         }
         let weight = self.weight();
         self.purge(horizon);
+
+        // Rewrite a row that stays only if this saves more than one range of the context.
         if self.body.is_empty() && self.gone.is_empty() && self.context.after(horizon).is_empty() {
             Purged::Gone
         } else if self.weight() + CONTEXT_RANGE_WEIGHT < weight {

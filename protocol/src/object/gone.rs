@@ -1,12 +1,25 @@
-//! Removals of entries that the removing client has never seen.
+//! Pending removals: what a delta removes at replicas that have missed a write.
 //!
-//! What: a removal names the entries that its author saw. A replica that missed a write may still
-//! hold an older entry, which that write had replaced. So a delta also says: of what stands *here*,
-//! all that its author's context covers is gone. It says nothing of other places and does not claim
-//! to have seen those events, as the object's own context would.
-//! Shape: spot -> context. What the object has seen itself is settled by its body, and left out
-//! here: at once if there is little, else now and then, and always in the encoding. So an object
-//! that lacks nothing has nothing here.
+//! # Example
+//!
+//! 1. A adds `x` to a set, under the dot `A:1`. All replicas get that.
+//! 2. B adds `x` again. `B:1` replaces `A:1`, but replica 3 misses this write.
+//! 3. C reads `x` under `B:1` from replica 1, with the context `{A:1, B:1}`, and removes it.
+//!
+//! If C's delta named only the entry that C saw, replica 3 would keep `x` under `A:1`. So the delta
+//! says: at the element `x`, everything in `{A:1, B:1}` is gone. Replica 3 removes `A:1`. It has
+//! not seen `B:1` yet, so it keeps that part of the removal until B's write arrives.
+//!
+//! C cannot put these dots into its delta's own context. That would remove them from the whole
+//! object, and with them every other element that C has read.
+//!
+//! # Shape
+//!
+//! A map from *spots* (a path, and a part of the content there) to contexts. To *settle* is to drop
+//! the dots that the object has seen, because its body already reflects their removal. A small
+//! (*light*) map is settled by every merge, and a large one now and then. The encoding is always
+//! settled, so an object that has missed no write stores nothing here.
+//! Source: docs/decisions/0039.
 //! Invariants: no context is empty; no live dot is gone from its place.
 
 use crate::causality::{Context, Dot};
@@ -78,9 +91,9 @@ impl Gone {
         self.weight = self.weight + spot.weight(known) - before;
     }
 
-    /// Adds what is gone according to `other` and what of it is not in `seen`, the object's context
-    /// after the merge. If there is much of it, it is settled only now and then: a merge must not
-    /// cost by what the object holds.
+    /// Adds the pending removals of `other`, except for the dots in `seen`, the object's context
+    /// after the merge. Settling visits every spot, so a large map is settled only now and then.
+    /// That keeps the amortized cost of a merge proportional to the delta.
     pub(crate) fn merge(&mut self, other: &Self, seen: &Context) {
         for (spot, context) in other.iter() {
             let unseen = context.minus_within(seen, &mut { SPLITS_MAX });
@@ -132,7 +145,7 @@ impl Gone {
         self.merges_count = 0;
     }
 
-    /// Returns whether it is always settled.
+    /// Returns whether the map is small enough to be settled by every merge, and is settled now.
     pub(crate) fn is_light(&self) -> bool {
         self.weight <= LIGHT_WEIGHT_MAX && !self.has_unsplit
     }
@@ -160,7 +173,8 @@ impl Gone {
         touched
     }
 
-    /// Returns the live dots of `body` that are gone. Costs by what is gone, and by what it finds.
+    /// Returns the live dots of `body` that are gone. The cost grows with the number of spots and
+    /// of results, and not with the size of `body`.
     pub(crate) fn dots_of(&self, body: &Body) -> Vec<Dot> {
         let found = self.iter().filter_map(|(spot, context)| {
             Some(spot.part.covered_by(context, body.at(&spot.path)?))
@@ -168,7 +182,8 @@ impl Gone {
         found.flatten().collect()
     }
 
-    /// Does the same as `dots_of`, but costs by the size of `body`.
+    /// Does the same as `dots_of`, but the cost grows with the size of `body`, and not with the
+    /// number of spots. Use it for a delta.
     pub(crate) fn dots_of_small(&self, body: &Body) -> Vec<Dot> {
         let mut found = Vec::new();
         self.collect(body, &mut Spot { path: Path::new(), part: Part::All }, &mut found);
@@ -290,10 +305,12 @@ const RANGES_MAX: usize = 128 << 10;
 /// validates a removal may have seen the write for which it waits here, so validation does not
 /// limit them.
 const NAMES_BYTES_MAX: usize = 8 << 20;
-/// Up to this weight, every merge settles all. Guess: it takes some 10 us.
+/// Up to this weight, every merge settles all spots. Guess: it takes some 10 us. A larger value
+/// slows down such merges. With a smaller one, more objects keep dots that they no longer need.
 const LIGHT_WEIGHT_MAX: usize = 8 << 10;
-/// Above it, all is settled after one merge for each so many bytes. Guess: this adds less than a
-/// microsecond to each.
+/// Above `LIGHT_WEIGHT_MAX`, all spots are settled after one merge for each so many bytes. Guess:
+/// this adds less than a microsecond to each merge. A larger value settles less often, which saves
+/// time and keeps needless dots in memory for longer.
 const WEIGHT_PER_MERGE: usize = 128;
 
 #[cfg(test)]

@@ -142,9 +142,9 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         Self::from_stores(parts.map(|(key, part)| (Arc::clone(key), part)).collect())
     }
 
-    /// Returns what `part` takes of the stores that a merge of `delta` can change, and of one more:
-    /// what is not empty without them must not look so. `part` gets each store with its change and
-    /// its covered dots.
+    /// Returns what `part` takes of the stores that a merge of `delta` can change. One untouched
+    /// store is included as well, so that the result does not look empty after the merge if the
+    /// whole map would not be. `part` gets each store with its change and its covered dots.
     pub(crate) fn touched(
         &self,
         delta: &Self,
@@ -301,6 +301,8 @@ impl<K: Key, V: DotStore> Parts<K, V> {
             self.stores = SortedMap::for_count(other.stores.len());
         }
 
+        // Merge only the stores that the delta names or removes from, and update the running
+        // counts.
         let covered = CoveredDots::new(&self.index, covered);
         let absent = V::default();
         let mut appeared = Vec::new();

@@ -108,7 +108,8 @@ fn written_elements(body: &Body) -> Vec<Element> {
 }
 
 /// Most weight of the idle marks of one object, in bytes. Guess: the last 500 removals of short
-/// elements.
+/// elements. A larger value makes such objects larger. With a smaller one, marks are dropped
+/// sooner, and a late write of an array is more likely to show a removed element again.
 const IDLE_BYTES_MAX: usize = 64 << 10;
 /// Bytes of a mark without its element: a dot with a date, and its entries in two indexes.
 const MARK_WEIGHT: usize = 72;

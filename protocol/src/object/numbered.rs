@@ -53,6 +53,8 @@ impl Numbered<'_> {
     /// of the session, or the operation is invalid or may reset additions that its client has not
     /// seen.
     pub fn bind(&self, found: &Object, wall: WallTime) -> Result<Object, RequestError> {
+        // With a gap in the session's dots, `found` may lack some of its totals, and the delta
+        // could differ from that of another attempt.
         let last = Dot { actor: self.session, n: found.context().max(self.session) };
         let mut all = Context::default();
         all.insert_range(last.actor, 0, last.n);

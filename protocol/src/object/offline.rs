@@ -1,6 +1,9 @@
 //! Offline writes: they keep the date at which they were made, and also replace older content that
 //! their device has not seen.
 //!
+//! For example, a phone changes a title on Monday and reconnects on Friday. It replaces a title
+//! from Sunday that it has never read, but one from Wednesday stays.
+//!
 //! Shape: when the write is made, the device notes which fields it `changes`. At delivery it reads
 //! the key, and merges the removal of what is `overtaken` there into its delta. A removal is an
 //! object without a context and without content.
@@ -57,6 +60,8 @@ impl OfflineWrite<'_> {
         // too.
         let older = Object::new(runs(&body, &body.dots().collect(), &found.context), body);
 
+        // Bind the operation as if the device had read exactly the older content. Only what that
+        // delta removes is kept, so its dot is never used.
         let prev = found.context.max(self.session);
         let dot = Dot { actor: self.session, n: prev + self.operation.dots_count() };
         let delta = bind_part(

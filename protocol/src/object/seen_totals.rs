@@ -1,9 +1,9 @@
 //! The totals of counters as a read has shown them, for a client that keeps only a context.
 //!
 //! Why: a context says which writes were seen, but not how much each has added. Say that a client
-//! reads `views: 1`, a visitor adds 1 for the second time, and the client puts the document back.
-//! The node finds the visitor's total of 2. Only with the total of the read can it reset 1, and let
-//! the other addition count.
+//! reads `views: 1`, another client adds 1 for the second time, and the first client puts the
+//! document back. The node finds the other client's total of 2. Only with the total of the read can
+//! it reset 1, and let the other addition count.
 //! Shape: for each counter its path, and the totals of its actors. In an `EncodedContext`, an actor
 //! is its position among those of the context.
 //! Source: docs/design/data-model.md#contexts.

@@ -1,5 +1,8 @@
 //! The trial of a restricted write: what its delta brings, and what it does to a copy of its key.
 //!
+//! A restricted grant allows only some changes, such as writes to certain fields (the *listed*
+//! ones). A delta removes content by naming dots, so only a merge shows which fields it affects.
+//!
 //! Shape: *content* is checked in the delta, whether it would show or not, because a later removal
 //! can reveal it. *Removals* are checked by comparing the unlisted fields before and after the
 //! merge.

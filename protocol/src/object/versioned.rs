@@ -311,7 +311,8 @@ fn dots(ballot: Ballot) -> [Dot; 2] {
 const NEVER: Day = Day(0x7fff);
 const BALLOTS: Actor = Actor::incarnation(0x100).until(NEVER);
 const PROMISES: Actor = Actor::incarnation(0x200).until(NEVER);
-/// The first size of the buffer for a ledger. Guess: a few stored results and a small intent.
+/// The first size of the buffer for a ledger. Guess: a few stored results and a small intent. A
+/// smaller value costs reallocations, and a larger one unused memory.
 const LEDGER_BYTES_USUAL: usize = 768;
 /// The content type of a ledger. Sweeps leave expired values alone if their type sorts after `~`.
 const LEDGER: &str = "~v";

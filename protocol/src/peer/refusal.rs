@@ -20,7 +20,7 @@ pub enum Refusal {
     /// The request failed a check. The client gets the same error.
     #[error("{0}")]
     Request(RequestError),
-    /// The replica lacks events that the delta's counters are based on. Another replica may have
+    /// The replica lacks writes that the delta's counters are based on. Another replica may have
     /// them.
     #[error("the replica lacks writes that the operation is based on")]
     Behind,

@@ -23,7 +23,8 @@ impl LinkStream {
     /// The number of streams.
     pub const COUNT: u32 = 3;
     /// Most bytes of data in a short message. Guess: a few packets, and more than most objects
-    /// have.
+    /// have. With a larger value, small messages wait behind longer ones. With a smaller one,
+    /// ordinary requests queue behind bulk transfers.
     pub const SHORT_BYTES_MAX: usize = 4 << 10;
 
     const fn of_size(bytes: usize) -> Self {

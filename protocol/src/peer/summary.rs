@@ -293,6 +293,9 @@ impl RowsPage<'_> {
                 };
                 Self::extend(&mut run, row, checked, &mut bytes_left);
             }
+
+            // Ranges end where the keys say, so that replicas agree on them. Runs only divide a
+            // range: each ends at a match, or after its share of the page.
             let is_last = at + 1 == self.rows.len() || *weight >= WEIGHT_MAX;
             let ends_range = is_last || is_boundary(&row.0, &row.1);
             let ends_run = ends_range
@@ -309,6 +312,8 @@ impl RowsPage<'_> {
                 break;
             }
         }
+
+        // An empty list has a digest, too, to compare with a replica that has rows here.
         if self.rows.is_empty() && self.finished {
             ranges.push(self.range(0, 0, filter.map(|_| Vec::new())));
         }
@@ -428,7 +433,8 @@ fn is_boundary(collection: &[u8], key: &[u8]) -> bool {
 }
 
 /// Rows in an average range. Guess: its digest costs little beside them, and so does sending them
-/// when one differs.
+/// when one differs. Larger ranges need fewer digests, but more rows are read again for each
+/// difference.
 const RANGE_ROWS_COUNT: u64 = 64;
 /// Runs of a response without matches. By them the coordinator sees when to ask for more, and where
 /// a page can end.

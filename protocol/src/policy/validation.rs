@@ -304,13 +304,16 @@ fn parse_revoke_within(text: &str) -> Option<Duration> {
 }
 
 const REVOKE_WITHIN: Duration = Duration::from_secs(10);
-/// Guess: the visitors of some public pages, and a small part of the watches of a node.
+/// The default limit of anonymous watches. Guess: the readers of some public pages, and a small
+/// part of the watches of a node. A larger value lets anonymous callers take more of them from
+/// users. A smaller one refuses readers of a popular page.
 const ANONYMOUS_WATCHES: u32 = 1_024;
 /// Nodes exchange the policy with every change of the cluster metadata.
 const JSON_BYTES_MAX: usize = 64 << 10;
 /// Every node polls every issuer.
 const ISSUERS_COUNT_MAX: usize = 16;
-/// Guess: several for each kind of document of a large application.
+/// Guess: several for each kind of document of a large application. A larger value allows policies
+/// that take longer to validate. A smaller one refuses valid designs.
 const FIELD_SETS_COUNT_MAX: usize = 64;
 /// Most roles of a kind. Each holds a copy of the grants that it includes.
 const ROLES_COUNT_MAX: usize = 16;

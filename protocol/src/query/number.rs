@@ -1,5 +1,8 @@
 //! Numbers as exact decimals, in bytes that sort like their values.
 //!
+//! So a byte comparison of index keys orders numbers of any size and precision. The exponent comes
+//! first because it decides the magnitude.
+//!
 //! Shape: 0.DIGITS × 10^e is two bytes of `BIAS + e`, the digits in ASCII without zeros at either
 //! end, and a zero byte. A negative number has all these bits inverted. Source:
 //! docs/decisions/0094-queries-are-exact.md.
@@ -38,6 +41,8 @@ impl Number {
         }
         let exponent = i64::from(power) + (bytes.len() - HEAD_BYTES) as i64 - fraction_count as i64;
         while bytes.pop_if(|digit| *digit == b'0').is_some() {}
+
+        // All magnitudes beyond the limit count as one number.
         if exponent.abs() >= EXPONENT_MAX {
             bytes = vec![0, 0, b'1'];
         }

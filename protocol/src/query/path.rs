@@ -132,5 +132,6 @@ impl From<FieldPath> for String {
 
 /// Most fields of a path. It bounds the recursion of a search.
 const FIELDS_MAX: usize = 16;
-/// Longest text of a path, in bytes. Guess.
+/// Longest text of a path, in bytes. Guess: a larger value allows longer cursors, which contain the
+/// path. A smaller one leaves fields with long names out of reach of queries.
 pub const FIELD_PATH_BYTES_MAX: usize = 256;

@@ -77,7 +77,7 @@ impl Object {
 }
 
 impl<'a> SplitHead<'a> {
-    /// Reads everything before the body. Returns `None` if the object has waiting removals.
+    /// Reads everything before the body. Returns `None` if the object has pending removals.
     fn read(reader: &mut Reader<'a>, stored: &'a [u8], delta: &Context) -> Option<Self> {
         let has_floor = match (reader.byte().ok()?, reader.array().ok()?) {
             (VERSION, 3) => false,

@@ -1,11 +1,16 @@
 //! The sums of a counter: one cell in the place of the cells of many actors that have ended.
 //!
+//! Every session that adds to a counter leaves a cell, so a busy counter would grow for ever. An
+//! actor that has ended adds nothing more, and tombstone GC can add up such cells. Replicas do that
+//! at different times, so a merge must handle a sum on one side and its parts on the other without
+//! counting them twice.
+//!
 //! Shape: a sum's actor is `Actor::sum(since, through)`, with the earliest and the latest last day
 //! of the actors in it. A sum covers a run of days without a gap, so all replicas begin their sums
 //! on the same days, and can compare the totals. A sum has all additions of the actors that ended
 //! on its days. So the later of two sums that overlap replaces the earlier one and the cells that
-//! it contains, and takes only their resets.
-//! A sum that is completely reset is dropped when its run has ended.
+//! it contains, and takes only their resets. A sum that is completely reset is dropped when its run
+//! has ended.
 //! Source: docs/design/tombstone-gc.md#counters.
 //! Invariants: a sum never grows in a merge, and never vanishes in one. Resets of a part of a sum
 //! are combined by taking the greater one.
@@ -98,6 +103,9 @@ impl Counter {
         let through = self.summed_through().max(other.summed_through()).unwrap_or_default();
         let mine = self.ended_by(through);
         let theirs = other.ended_by(through);
+
+        // Choose the sums from the latest to the earliest, skipping each that overlaps a chosen
+        // one.
         let mut sums: Vec<Span> = Vec::new();
         for sum in Spans::of(self.iter().chain(other.iter()), is_sum).0.into_iter().rev() {
             if sums.last().is_none_or(|later| sum.through < later.since) {
@@ -108,6 +116,8 @@ impl Counter {
         }
 
         let sums = Spans(sums.into_iter().rev().collect());
+
+        // Cells on the days of a chosen sum are already counted in it. The others merge as usual.
         let mut cells = SortedMap::<Actor, Cell>::new();
         for (actor, cell) in
             self.iter().chain(other.iter()).filter(|(actor, _)| !sums.overlap(*actor))
