@@ -1,8 +1,18 @@
 //! Secondary indexes of a store: their definitions, and lookups.
 //!
-//! Shape: **index = entries in the rows file ∪ postings of the memtables.** Each term of a merge is
-//! a term of one of its sides, unless that side is wild. So no write reads its row, except for
-//! compound indexes and sums (`whole_rows`).
+//! An index has one *entry* for each row and *term* (a value of the indexed field). The entries of
+//! flushed rows are in the rows file. Those of deltas in the memtables are kept in memory, and are
+//! called *postings*. A lookup returns the union of both.
+//!
+//! That works because a merge invents no value: each term of a merged object is a term of one of
+//! its sides. So a write need not read its row. The union may name rows that no longer match, which
+//! is harmless, because a query reads each row to decide. Sums and combinations of fields are the
+//! exception, and need the whole row (`whole_rows`). A row whose terms are unknown or too many is
+//! *wild*: every lookup names it.
+//!
+//! A *backfill* computes the postings of deltas that were in the memtables before their index, or
+//! were replayed from the WAL.
+//!
 //! Source: docs/design/storage.md#indexes.
 //! Invariants: a page names every row that had a term in its range throughout the lookup, and may
 //! name others. It leaves only when the deltas that have shaped it are synced.
@@ -50,6 +60,7 @@ pub struct LookupRequest {
     pub(crate) partitions: Vec<Partition>,
     /// The section that is being searched.
     pub(crate) section: Section,
+    /// Whether the index spans collections, so that its entries are ordered by term first.
     pub(crate) across: bool,
     /// Whether some rows are wild only until they are read, or until the index is merged.
     is_unsettled: bool,
@@ -109,7 +120,7 @@ pub(crate) enum LookupError {
     /// Rows may be missing, and their entries with them.
     Quarantined,
     /// There is a damaged entry beside this key.
-    Stray(Vec<u8>),
+    CorruptKey(Vec<u8>),
 }
 
 /// The size of an index, and the progress of its build.
@@ -213,6 +224,8 @@ impl Store {
         if !self.progress.serving {
             return Err(Refusal::Storage);
         }
+
+        // Refuse unless the index is complete. Half an index would silently miss rows.
         let spec = self
             .rules
             .indexes
@@ -230,6 +243,8 @@ impl Store {
         }
 
         let is_unsettled = self.lookups.whole.is_unsettled(keyspace, index);
+
+        // Two searches: one for the requested terms, and one for the wild rows.
         let section = Section { partition, keyspace, index };
         let across = spec.across;
         let own = (!across).then_some(&lookup.collection[..]);
@@ -296,11 +311,14 @@ impl Store {
         }
         let page = result.map(|()| request.page()).map_err(|error| match error {
             LookupError::Unbuilt | LookupError::Quarantined => Refusal::NotIndexed,
-            LookupError::Stray(key) => {
+            LookupError::CorruptKey(key) => {
                 self.rebuild_index(request.section.partition, key, out);
                 Refusal::NotIndexed
             }
         });
+
+        // There are too many wild rows, but some are wild only for now. Treat the index as not
+        // ready.
         let page = page.and_then(|page| {
             if page.wild.is_none() && request.is_unsettled {
                 Err(Refusal::NotIndexed)
@@ -386,7 +404,9 @@ pub(crate) fn ids(indexes: &Indexes) -> BTreeSet<(KeyspaceId, IndexId)> {
 }
 
 /// Stale entries at the beginning of a page that are worth an early flush. Guess: they double the
-/// cost of a short query.
+/// cost of a short query. With more, queries read more rows in vain; with fewer, there are more
+/// small flushes.
 const STALE_COUNT: usize = 16;
-/// Time between the steps of a backfill. Guess: twice as long as a step takes.
+/// Time between the steps of a backfill. Guess: twice as long as a step takes. A longer pause keeps
+/// the index unusable for longer; a shorter one leaves less time for requests.
 const BACKFILL_PERIOD: Duration = Duration::from_millis(5);

@@ -1,28 +1,40 @@
 //! Storage of one node: its objects, in memory and on disk.
 //!
-//! `Store` is the core without I/O: memtables, object cache, WAL sequence numbers (lsns), leases.
-//! It says what to write and read (`StoreEffect`) and is told when that is done (`StoreDone`).
-//! `engine::Engine` does the work with blocking calls, on redb over a byte-level disk. The host
+//! A write is appended to the *write-ahead log* (WAL), and merged into a *memtable* in memory. Once
+//! the WAL is synced, the write may be acknowledged. A full memtable is *frozen*, and a new one
+//! takes the writes while the frozen one is *flushed*: merged into the *rows*, a B-tree (redb) with
+//! one row for each key. After that, its WAL records are no longer needed. A read merges all three:
+//!
+//! **visible object = row ⊔ frozen memtables ⊔ active memtable**, where ⊔ (*join*) merges objects.
+//!
+//! Begin with `joining.rs` (the write), `engine/wal.rs`, and `Store::visible` (the read).
+//!
+//! `Store` decides, and does no I/O. It says what to write and read (`StoreEffect`), and is told
+//! when that is done (`StoreDone`). `engine::Engine` does the work with blocking calls. The server
 //! runs an engine in threads; the simulator runs it in virtual time.
 //!
-//! Shape: **visible object = row ⊔ frozen memtables ⊔ active memtable**, where ⊔ (*join*) merges
-//! objects. Storing a delta joins it into the active memtable without reading its row; only
-//! `visible` and `scan` read rows. A full active memtable is frozen and joined into the rows piece
-//! by piece (`Flush`). Each piece is dropped from memory once it is in the rows, and after the last
-//! piece the memtable's WAL records are dropped, too.
-//! Units: bytes of one budget; see `StoreBudget`. Source:
-//! docs/design/storage.md#the-visible-object, docs/decisions/0015.
+//! Terms that the whole crate uses:
+//! - *lsn*: log sequence number. Each change of the store has its own, and they only grow.
+//! - *weight*: the estimated size of a decoded object. It measures memory and the work of a merge.
+//! - *plain* and *stored* bytes: a size before and after compression.
+//! - *ingest*: write objects straight into the rows, without WAL and memtable, as a transfer does.
+//! - *chunk*: the rows that one transaction of the B-tree writes.
+//! - *change feed*: the latest changed keys of a partition, in lsn order (`feed.rs`).
+//! - *sweep*: one step of background cleanup, such as removing expired values (`maintenance`).
+//! - *partial* row: one that was written over an unreadable row, and may lack its content. A *heal*
+//!   replaces it with the object from other replicas.
+//!
+//! Source: docs/design/storage.md#the-visible-object, docs/decisions/0015.
 //! Invariants:
-//! - Unsynced data is not shown: a caller shows an object, or acknowledges a delta, only once
-//!   `synced() >= lsn`.
-//! - A row read before a flush is never joined with memtables from after it: each read says which
-//!   flush it saw (`freshness`).
+//! - A caller shows an object, or acknowledges a delta, only once `synced() >= lsn`. Otherwise a
+//!   power failure could take back what a client has seen.
+//! - A row that was read before a flush is never joined with the memtables from after it, because
+//!   neither would have the flushed deltas (`read/freshness.rs`).
 //! - When an `lww` keyspace drops a losing value, the removal is logged, as a delta of its own or
-//!   as part of the winning one. So the visible object is the join of row and memtables after a
-//!   crash, too.
+//!   as part of the winning one. So the visible object is the same after a crash.
 //! - A damaged row is never shown, neither as data nor as absent.
-//! - After a failure the store reports nothing as synced, ready or scanned until the engine was
-//!   reopened and its WAL replayed.
+//! - After any error the store reports nothing as synced, ready or scanned, until the engine was
+//!   reopened and its WAL replayed. Until then, it is unknown what has reached the disk.
 
 mod budget;
 mod effect;
@@ -115,14 +127,19 @@ pub enum Visible<'a> {
     Failed,
 }
 
+/// The objects of one node, as a state machine without I/O.
 #[derive(Debug)]
 pub struct Store {
     budget: StoreBudget,
     rules: StoreRules,
+    /// Hands out lsns.
     leases: LeaseBook,
+    /// Which lsns are synced, and which are in the rows.
     progress: StoreProgress,
     memtables: Memtables,
+    /// Visible objects that were used recently.
     cache: Cache,
+    /// Reads in flight: of single rows, of pages of rows, and of pages of change feeds.
     loads: Loads,
     scans: Scans,
     feeds: Feeds,
@@ -131,13 +148,16 @@ pub struct Store {
     watches: FeedWatches,
     sweeper: Sweeper,
     drops: PartitionDrops,
+    /// The snapshots that anti-entropy compares.
     cuts: Cuts,
     free_space: DiskSpace,
+    /// The numbers of the directories with old files; see `engine::set_aside`.
     set_aside: Vec<u8>,
     /// How often the engine has failed with `Damaged`.
     damaged_count: u32,
     /// Totals written by flushes and ingests since this store was created.
     written: WriteVolume,
+    /// The counters from which requests get their ids.
     persists_count: u64,
     ingests_count: u64,
     drops_count: u64,
@@ -265,6 +285,7 @@ impl Store {
         }
     }
 
+    /// Evicts objects until the cache fits into what the memtables leave of the budget.
     fn shrink_cache(&mut self) {
         self.cache.shrink_to(self.budget.cache_bytes_max(self.memtables.bytes()));
     }
@@ -389,26 +410,27 @@ impl Store {
                 });
             }
             StoreDone::Failed(failure) => self.fail(failure, out, events),
+            // The plain write ends here: `Synced` lets the replica send its acks.
             StoreDone::Synced { through, wal_end } => {
                 self.progress.synced(through);
                 self.memtables.synced(through);
                 self.memtables.wal_ends(wal_end);
                 self.flush_when_big(out);
                 self.flush_frozen(out);
-                self.reveal(events);
+                self.announce_synced(events);
             }
             StoreDone::Leased(leases) => {
                 self.leases.leased(leases);
                 events.push(StoreEvent::Leased);
                 self.flush_frozen(out);
-                self.reveal(events);
+                self.announce_synced(events);
             }
             StoreDone::Loaded { rows, at } => self.loaded(rows, at, out, events),
             StoreDone::Scanned(read) => self.scanned(&read, out, events),
             StoreDone::LookedUp(done) => self.looked_up(*done, out, events),
             StoreDone::FeedRead { id, read } => self.feed_read(id, read, out, events),
             StoreDone::Weighed { weight } => {
-                self.memtables.add_work(weight);
+                self.memtables.add_flush_debt(weight);
                 self.flush_when_big(out);
             }
             StoreDone::RangesRepaired(repaired) => self.repaired(*repaired, out, events),
@@ -433,7 +455,7 @@ impl Store {
                 self.cache.forget(keys.iter());
                 self.post_whole_rows(keys.iter());
                 events.push(StoreEvent::Repair(RepairEvent::Ingested { id }));
-                self.reveal(events);
+                self.announce_synced(events);
             }
             StoreDone::Dropped { work, written } => {
                 self.written.add(&written);
@@ -450,6 +472,7 @@ impl Store {
             StoreDone::Space(free_space) => self.note_free_space(free_space, out, events),
         }
 
+        // Any completion may be the one that a quarantine, a cut or a watch has waited for.
         self.release_flushed(out);
         self.advance_cuts(out);
         self.read_for_watches(out);
@@ -469,7 +492,8 @@ impl Store {
         events.push(StoreEvent::FreeSpace);
     }
 
-    fn reveal(&mut self, events: &mut Vec<StoreEvent>) {
+    /// Announces that `synced()` may have grown, and delivers the pages that have waited for it.
+    fn announce_synced(&mut self, events: &mut Vec<StoreEvent>) {
         let synced = self.synced();
         events.push(StoreEvent::Synced);
         self.lookups.release(synced, events);
@@ -482,6 +506,8 @@ impl Store {
         );
     }
 
+    /// Stops serving after an error of the engine, and asks for a new engine unless the files are
+    /// unusable.
     fn fail(
         &mut self,
         mut failure: StoreFailure,
@@ -513,6 +539,9 @@ impl Store {
     /// Starts again from what is on disk. New lsns are higher than all that may have been used.
     fn recover(&mut self, recovered: Recovered, out: &mut Vec<StoreEffect>) {
         let Recovered { leases, memtable, rows, free_space, blobs, .. } = recovered;
+
+        // All that the engine has found is durable. Writes that were in flight at the failure are
+        // either among it, or lost without having been acknowledged.
         let last = memtable.last().max(rows.replay_from).max(rows.ingested);
         self.leases = LeaseBook::new(leases, last);
         self.progress = StoreProgress::new(last, rows);
@@ -527,6 +556,8 @@ impl Store {
         self.reopen_indexes();
         self.free_space = free_space;
         self.set_aside.clear();
+
+        // Continue the work that was interrupted.
         out.push(StoreEffect::Wal(WalEffect::Trim { replay_from: rows.replay_from }));
         self.renew_leases(out);
         self.resume_drop(&blobs, out);
@@ -539,5 +570,7 @@ impl Store {
     }
 }
 
-/// Failures by damage after which a store gives up, although its files still open. Guess.
+/// Failures by damage after which a store gives up, although its files still open. Guess. A larger
+/// value repeats the check of all pages more often on a bad file; a smaller one gives up files that
+/// could have recovered.
 const DAMAGED_COUNT_MAX: u32 = 3;

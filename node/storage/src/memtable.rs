@@ -34,8 +34,8 @@ pub struct Memtable {
     orders: Orders,
     bytes: usize,
     last: Lsn,
-    /// Whether an entry has become swollen.
-    has_swollen_entry: bool,
+    /// Whether any entry has exceeded the object limit. The memtable must then be flushed.
+    has_oversized_entry: bool,
 }
 
 /// A delta to be joined.
@@ -86,7 +86,13 @@ impl Memtable {
     /// Replaces an entry by the canonical bytes of a whole object that already contains it. Takes
     /// the lsn of the newest delta, and whether it repairs a damaged row. This avoids decoding the
     /// entry. Returns whether the entry was a whole object before.
-    pub(crate) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) -> bool {
+    pub(crate) fn replace_with_whole(
+        &mut self,
+        key: &RowKey,
+        whole: &[u8],
+        lsn: Lsn,
+        heals: bool,
+    ) -> bool {
         self.last = self.last.max(lsn);
         let mut entry = MemtableEntry {
             held: EntryForm::Encoded(whole.into()),
@@ -118,6 +124,8 @@ impl Memtable {
     fn join_and_drop(&mut self, key: &RowKey, delta: Delta<'_>, lost: Option<&mut Context>) {
         self.last = self.last.max(delta.lsn);
         match self.entries.get_mut(key) {
+            // The first delta of a key is stored as it came, unless values of an `lww` keyspace
+            // must be dropped from it.
             None => {
                 let removal = lost.and_then(|lost| removal(delta.object.lww_losers(), lost));
                 let bytes = removal.map_or_else(
@@ -142,7 +150,7 @@ impl Memtable {
                 entry.lsn = lsn;
                 entry.heals |= delta.heals;
                 self.bytes += entry.bytes();
-                self.has_swollen_entry |= entry.is_swollen();
+                self.has_oversized_entry |= entry.exceeds_object_limit();
             }
         }
     }
@@ -209,9 +217,9 @@ impl Memtable {
         self.bytes + self.orders.noted_bytes()
     }
 
-    /// Returns whether an entry has become swollen.
-    pub(crate) const fn has_swollen_entry(&self) -> bool {
-        self.has_swollen_entry
+    /// Returns whether any entry has exceeded the object limit.
+    pub(crate) const fn has_oversized_entry(&self) -> bool {
+        self.has_oversized_entry
     }
 
     /// Returns the highest lsn joined or passed.
@@ -260,10 +268,11 @@ impl MemtableEntry {
         }
     }
 
-    /// Returns whether the deltas weigh more than an object may. Deltas that the row covers can do
-    /// this, because they change nothing and so meet no limit. Each read merges them with the row
-    /// again, and they become the object if the row ends.
-    pub(crate) fn is_swollen(&self) -> bool {
+    /// Returns whether the unflushed deltas are larger than an object may be. Validation does not
+    /// prevent that: a delta that the row has seen already changes nothing, so it passes every
+    /// limit, but it still grows the entry. Each read would merge all that with the row again, and
+    /// it would become the object if the row were removed.
+    pub(crate) fn exceeds_object_limit(&self) -> bool {
         !self.is_whole && self.bytes() > JOINED_BYTES_MAX
     }
 
@@ -294,6 +303,9 @@ impl MemtableEntry {
                     };
             }
         }
+
+        // The delta's values may be slices of a large network buffer, which must not stay in
+        // memory.
         if let EntryForm::Decoded(object) = &mut self.held {
             object.detach_from(delta);
         }
@@ -332,10 +344,11 @@ fn decoded(bytes: &[u8]) -> Object {
 }
 
 /// An object that took more deltas than this is kept decoded, because it will probably take others.
-/// Guess: it saves work for the few busy objects, and memory for all others.
+/// Guess. With a larger value, busy keys are decoded and encoded for more of their writes; with a
+/// smaller one, more entries take three times the memory.
 const ENCODED_JOINS_MAX: u8 = 4;
-/// Memory of the deltas of one key above which its entry is swollen: an object and its removals at
-/// their default limits.
+/// Most memory that the deltas of one key should take: an object and its removals at their default
+/// limits.
 const JOINED_BYTES_MAX: usize = 6 << 20;
 /// Flat cost of an entry in bytes: a slot of 88 in a map that is two thirds full, and the
 /// allocator's overhead, less the length of short keys, which is counted separately although they
@@ -474,7 +487,7 @@ mod tests {
         assert_eq!(broken(|memtable| memtable.bytes += 1), "bytes of a memtable");
         assert_eq!(broken(|memtable| memtable.last = Lsn(0)), "a memtable knows its last lsn");
         assert_eq!(
-            broken(|memtable| _ = memtable.hold(&row_key("a"), b"?", Lsn(2), false)),
+            broken(|memtable| _ = memtable.replace_with_whole(&row_key("a"), b"?", Lsn(2), false)),
             "entries of a memtable decode"
         );
         assert_eq!(

@@ -1,15 +1,17 @@
-//! Free space on the disk: when client writes are refused, and a ballast file that gives way when
-//! no space is left.
+//! Free space on the disk: decides when client writes are refused, and keeps space for emergencies.
 //!
-//! Shape: `Scarce` below twice the reserve, `Low` below the reserve, `None` below an eighth of it.
-//! At `None` the file `ballast` is cut to a quarter, because a copy-on-write tree needs space even
-//! to delete (docs/design/storage.md#full-disks). The rest goes when the store is opened on a full
-//! disk, because the WAL then needs a new segment. The free space grows again a quarter above each
-//! bound, and the ballast is then filled again. A whole ballast is an eighth of the reserve.
-//! `Scarce` also counts the space that the unflushed records will take in the rows.
-//! The space of removed rows counts as free while the filesystem has a quarter of the reserve, for
-//! the WAL.
-//! Units: bytes.
+//! The levels follow from the *reserve*, a setting: `Scarce` below twice the reserve, `Low` below
+//! the reserve, and `None` below an eighth of it. To leave `Scarce` or `Low` takes a quarter more
+//! than its bound, so that the level does not flap. `Scarce` also counts the space that the
+//! unflushed records will take in the rows. The space of removed rows inside the files counts as
+//! free, as long as the filesystem has a quarter of the reserve for the WAL.
+//!
+//! A copy-on-write tree needs space even to delete. So the store keeps a *ballast* file of zeros,
+//! an eighth of the reserve. At `None` it is cut to a quarter. The rest is deleted when the store
+//! is opened on a full disk, because the WAL then needs a new segment. The ballast is filled again
+//! when space returns.
+//!
+//! Units: bytes. Source: docs/design/storage.md#full-disks.
 
 use std::collections::VecDeque;
 use std::io;
@@ -52,6 +54,7 @@ pub(super) type SharedRowsSpace = Arc<Mutex<RowsSpace>>;
 struct Reuse {
     /// If the files grow beyond this, they do not use their freed space.
     files_bytes_max: Option<u64>,
+    /// The part of the freed space that new rows were seen not to use.
     useless_bytes: u64,
 }
 
@@ -82,7 +85,7 @@ impl FreeSpaceMonitor {
             rows: Arc::default(),
             reuse: Reuse::default(),
         };
-        watch.look(disk)?;
+        watch.check(disk)?;
         if watch.free_space == DiskSpace::None && std::mem::take(&mut watch.ballast_bytes) > 0 {
             disk.remove(BALLAST_FILE)?;
         }
@@ -111,7 +114,7 @@ impl FreeSpaceMonitor {
     }
 
     /// Checks the free space again. Returns the free space if it changed.
-    pub(super) fn look<D: Disk>(&mut self, disk: &D) -> io::Result<Option<DiskSpace>> {
+    pub(super) fn check<D: Disk>(&mut self, disk: &D) -> io::Result<Option<DiskSpace>> {
         let free = match disk.free_bytes() {
             // If the system does not report free space, a full disk is noticed only by failing
             // writes.
@@ -122,6 +125,8 @@ impl FreeSpaceMonitor {
         let before = self.free_space;
         // A value may not compress, and pages can be half empty.
         let promised = 2 * self.unflushed.iter().map(|(_, bytes)| bytes).sum::<u64>();
+
+        // Hysteresis: it takes a quarter more to rise above a bound than to stay above it.
         let above = |bytes: u64, was_above: bool| if was_above { bytes } else { bytes / 4 * 5 };
         let reserve_bytes = self.reserve_bytes;
         let is_plenty =
@@ -132,6 +137,8 @@ impl FreeSpaceMonitor {
             self.reuse = Reuse::default();
             DiskSpace::Enough
         } else {
+            // The filesystem alone is short of space. Count the free space inside the rows files,
+            // too.
             let rows = *self.rows.lock().unwrap_or_else(PoisonError::into_inner);
             let spare_bytes = free.checked_sub(above(reserve_bytes / 4, before < DiskSpace::Low));
             let for_rows =
@@ -151,6 +158,7 @@ impl FreeSpaceMonitor {
         Ok((self.free_space != before).then_some(self.free_space))
     }
 
+    /// Shrinks the ballast on a full disk, and fills it again once there is room.
     fn keep_ballast<D: Disk>(&mut self, disk: &D, free: u64) -> io::Result<()> {
         let whole = self.reserve_bytes / 8;
         if self.free_space == DiskSpace::None && self.ballast_bytes > whole / 4 {

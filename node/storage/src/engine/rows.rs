@@ -1,6 +1,9 @@
 //! One rows file (`files` has all of a store): rows, their Merkle trees, and the order of their
 //! changes.
 //!
+//! Only the table `rows` holds data. The others are derived from it, and change in the same
+//! transaction, so that each snapshot is consistent. Begin with `rows/flush.rs` and `rows/read.rs`.
+//!
 //! Shape: `rows` (row key -> row), `ranges` (partition, level, first key -> hash), `quarantine`,
 //! `feed` (partition, lsn -> row key), `counts` (partition -> rows, feed entries, feed floor),
 //! `row_counts` (partition, keyspace -> rows by kind), `expiries` (time, row key), `indexes`,
@@ -15,6 +18,7 @@
 mod ahead;
 mod census;
 mod copy;
+mod corrupt_keys;
 mod diff;
 mod dropping;
 mod due_rows;
@@ -38,7 +42,6 @@ mod row_counts;
 mod scrub;
 mod snapshot;
 mod sorted;
-mod strays;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -82,13 +85,13 @@ pub(super) struct RowsWriter {
     /// The plain bytes of samples from which a dictionary is trained.
     training_bytes: usize,
     bounds: Bounds,
-    /// The partitions of this file.
+    /// The consecutive partitions that this file holds.
     run: Run,
     /// The progress that other files of the store have recorded.
     store_at: RowsAt,
     /// The unfinished copies of this file: one for a compaction, two for a split.
     copies: RefCell<Vec<RowsCopy>>,
-    /// The lap through the expiries that the next sweep continues.
+    /// Where the next sweep continues its pass through the rows with expired values.
     lap: Option<sweep::ExpiryLap>,
     /// The held lock at which the next sweep continues.
     next_lock: Option<Vec<u8>>,
@@ -229,6 +232,9 @@ impl RowsWriter {
     /// Returns whether a reader holds a snapshot.
     fn is_read(&self) -> bool {
         let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+
+        // The writer and the current snapshot each hold the database. Any further reference is an
+        // older snapshot.
         Arc::strong_count(&current) > 1 || Arc::strong_count(&self.database) > 2
     }
 

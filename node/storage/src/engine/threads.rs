@@ -37,11 +37,11 @@ pub trait StorageThread {
     }
 }
 
-/// A resource that is dropped after its first failure.
+/// Holds a thread's files until their first failure, and then closes them. Later work does nothing.
 #[derive(Clone, Debug)]
-struct Mortal<T>(Option<T>);
+struct FailStop<T>(Option<T>);
 
-impl<T> Mortal<T> {
+impl<T> FailStop<T> {
     fn work(
         &mut self,
         work: impl FnOnce(&mut T, &mut Vec<StoreDone>) -> Result<(), StoreFailure>,
@@ -65,7 +65,7 @@ impl<T> Mortal<T> {
     }
 }
 
-impl<T> Drop for Mortal<T> {
+impl<T> Drop for FailStop<T> {
     fn drop(&mut self) {
         self.close();
     }
@@ -73,7 +73,7 @@ impl<T> Drop for Mortal<T> {
 
 /// Appends to the WAL, makes leases and blobs durable, and watches the free space.
 #[derive(Debug)]
-pub struct WalThread<D: Disk>(Mortal<WalWork<D>>);
+pub struct WalThread<D: Disk>(FailStop<WalWork<D>>);
 
 #[derive(Debug)]
 pub(super) struct WalWork<D: Disk> {
@@ -97,7 +97,7 @@ pub(super) struct WalWork<D: Disk> {
 
 impl<D: Disk> WalThread<D> {
     pub(super) fn new(work: WalWork<D>) -> Self {
-        Self(Mortal(Some(work)))
+        Self(FailStop(Some(work)))
     }
 
     /// Prepares a part of the next WAL segment, so that later appends do not wait for it. Call it
@@ -109,7 +109,7 @@ impl<D: Disk> WalThread<D> {
     /// Checks the free space. Call it regularly while there is work: other programs fill and free
     /// the disk, too.
     pub fn look_at_space(&mut self) -> Vec<StoreDone> {
-        self.0.work(WalWork::look)
+        self.0.work(WalWork::check_space)
     }
 }
 
@@ -127,7 +127,9 @@ impl<D: Disk> StorageThread for WalThread<D> {
     fn idle(&mut self) -> Vec<StoreDone> {
         self.0.work(|work, done| {
             work.burst_at = work.wal.position();
-            // A new segment would hide a missing one before the store has its new incarnation.
+            // If the newest file of the WAL is missing, sealing would start a segment with a higher
+            // epoch. A restart would then no longer see the loss. So wait until the store has a new
+            // incarnation.
             if work.wal.epoch() >= work.wal_epoch {
                 work.wal.seal(&work.disk)?;
             }
@@ -137,7 +139,7 @@ impl<D: Disk> StorageThread for WalThread<D> {
                 work.is_shrunk =
                     work.idle_count >= SHRINK_AFTER_IDLE_COUNT && work.wal.shrink(&work.disk)?;
             }
-            work.look(done)
+            work.check_space(done)
         })
     }
 }
@@ -149,9 +151,10 @@ impl<D: Disk> WalWork<D> {
         done: &mut Vec<StoreDone>,
     ) -> Result<(), StoreFailure> {
         if self.set_aside.is_none() {
-            self.look_at_set_aside(done)?;
+            self.check_set_aside(done)?;
         }
 
+        // Group commit: all records that have arrived since the last call share one sync.
         let mut records: Vec<WalRecord> = Vec::with_capacity(effects.len());
         let mut others = Vec::new();
         for effect in effects {
@@ -165,11 +168,15 @@ impl<D: Disk> WalWork<D> {
 
         if let Some(through) = records.last().map(|record| record.lsn) {
             self.wal.append(&self.disk, &records)?;
+
+            // The WAL has started a segment. Note that in the meta file before any of its records
+            // is acknowledged, so that the loss of this file would be noticed.
             if self.wal_epoch < self.wal.epoch() {
                 self.wal_epoch = self.wal.epoch();
                 self.meta.put_leases(self.leases, self.wal_epoch)?;
             }
-            // The key is in the row and in the feed.
+            // Estimate the space that the flush will need. The key counts twice: in the row and in
+            // the feed.
             let bytes = records
                 .iter()
                 .map(|record| (record.delta.len() + 2 * record.key.as_bytes().len()) as u64);
@@ -188,7 +195,8 @@ impl<D: Disk> WalWork<D> {
                     self.free_space.flushed(replay_from);
                 }
                 WalEffect::Lease(leases) => {
-                    // A new incarnation has acknowledged nothing that a missing file had.
+                    // A new incarnation has acknowledged nothing that a missing file had, so the
+                    // loss need no longer be reported.
                     if std::mem::replace(&mut self.leases, leases).incarnation != leases.incarnation
                     {
                         self.wal_epoch = self.wal_epoch.min(self.wal.epoch());
@@ -207,19 +215,19 @@ impl<D: Disk> WalWork<D> {
             self.burst_at = self.wal.position();
             self.idle_count = 0;
             self.is_shrunk = false;
-            self.look(done)?;
+            self.check_space(done)?;
         }
         Ok(())
     }
 
-    fn look(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
-        done.extend(self.free_space.look(&self.disk)?.map(StoreDone::Space));
-        self.look_at_set_aside(done)
+    fn check_space(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+        done.extend(self.free_space.check(&self.disk)?.map(StoreDone::Space));
+        self.check_set_aside(done)
     }
 
     /// Reports the directories that were set aside. While the store is open, they can only become
     /// fewer.
-    fn look_at_set_aside(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+    fn check_set_aside(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
         if self.set_aside.as_ref().is_none_or(|numbers| !numbers.is_empty()) {
             let numbers = set_aside::numbers(&self.disk)?;
             if self.set_aside.replace(numbers.clone()).unwrap_or_default() != numbers {
@@ -232,7 +240,7 @@ impl<D: Disk> WalWork<D> {
 
 /// Flushes, ingests, drops, sweeps and repairs rows.
 pub struct RowsThread {
-    rows: Mortal<(RowsFiles, HeldSnapshots)>,
+    rows: FailStop<(RowsFiles, HeldSnapshots)>,
     rest: Rest,
     space: SharedRowsSpace,
 }
@@ -243,7 +251,7 @@ pub type Rest = Box<dyn FnMut(CommittedChunk) + Send>;
 
 impl RowsThread {
     pub(super) fn new(rows: RowsFiles, held: HeldSnapshots, space: SharedRowsSpace) -> Self {
-        Self { rows: Mortal(Some((rows, held))), rest: Box::new(|_| {}), space }
+        Self { rows: FailStop(Some((rows, held))), rest: Box::new(|_| {}), space }
     }
 
     /// Sets the function that is called after every chunk.
@@ -322,7 +330,7 @@ fn ingest(
 
     let mut written = Vec::new();
     match loads.last() {
-        // No key is in two of the loads.
+        // Usually no key is in two of the loads, and they can be written as one.
         Some(Ingest { lww, no_dictionary, indexes, digest_key, free_space, .. })
             if all.is_sorted_by(|a, b| a.key < b.key) =>
         {
@@ -356,11 +364,11 @@ fn ingest(
 
 /// Reads rows, without waiting for the other storage threads. Clones can work in parallel.
 #[derive(Clone, Debug)]
-pub struct ReadThread(Mortal<(FilesReader, HeldSnapshots)>);
+pub struct ReadThread(FailStop<(FilesReader, HeldSnapshots)>);
 
 impl ReadThread {
     pub(super) fn new(rows: FilesReader, held: HeldSnapshots) -> Self {
-        Self(Mortal(Some((rows, held))))
+        Self(FailStop(Some((rows, held))))
     }
 }
 
@@ -373,7 +381,7 @@ impl StorageThread for ReadThread {
             while let Some(effect) = effects.next() {
                 done.push(match effect {
                     ReadEffect::Load { mut keys } => {
-                        // One completion has one limit for its work.
+                        // Combine consecutive loads, so that together they have one limit of bytes.
                         while let Some(ReadEffect::Load { keys: more }) =
                             effects.next_if(|next| matches!(next, ReadEffect::Load { .. }))
                         {
@@ -415,5 +423,7 @@ impl StorageThread for ReadThread {
 
 /// Bytes of WAL that count as a burst of writes. The free space is checked after each one.
 const BURST_BYTES: u64 = 4 << 20;
-/// Idle times, of about a second each, after which a burst of writes counts as over. Guess.
+/// Idle times, of about a second each, after which a burst of writes counts as over, and the WAL
+/// shrinks. Guess. A larger value keeps unused segments on the disk for longer; with a smaller one,
+/// segments are deleted and created again between bursts.
 const SHRINK_AFTER_IDLE_COUNT: u32 = 30;

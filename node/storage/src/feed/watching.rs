@@ -102,7 +102,7 @@ struct ReadyWatches {
     /// The same watches by partition, in the order in which they came. Entries that are not in
     /// `by_cursor` are outdated.
     queues: BTreeMap<Partition, VecDeque<(Lsn, WatchId)>>,
-    /// The partition whose queue had the last quantum.
+    /// The partition whose queue had the last turn.
     last_queue: Option<Partition>,
     are_queues_next: bool,
 }
@@ -198,10 +198,13 @@ impl FeedWatches {
         let scope = scope_of(partition, place, below);
         let first =
             ScopeWatches { count: 0, asleep: BTreeSet::new(), joined: Lsn(0), since: feed_end };
-        let neighbours = self.by_scope.entry(scope.clone()).or_insert(first);
-        neighbours.count += 1;
-        if waits && neighbours.since.max(neighbours.joined) <= after {
-            neighbours.asleep.insert(id);
+        let scope_watches = self.by_scope.entry(scope.clone()).or_insert(first);
+        scope_watches.count += 1;
+
+        // If the scope was followed since before `after` and has had no delta, the feed has nothing
+        // for this watch.
+        if waits && scope_watches.since.max(scope_watches.joined) <= after {
+            scope_watches.asleep.insert(id);
         } else {
             self.due.insert((joined, id));
         }
@@ -232,20 +235,22 @@ impl FeedWatches {
     }
 
     fn release(&mut self, scope: &[u8]) {
-        let Some(neighbours) = self.by_scope.get_mut(scope) else { return };
-        neighbours.count -= 1;
-        if neighbours.count == 0 {
+        let Some(scope_watches) = self.by_scope.get_mut(scope) else { return };
+        scope_watches.count -= 1;
+        if scope_watches.count == 0 {
             self.by_scope.remove(scope);
         }
     }
 
     fn is_asleep(&self, id: WatchId) -> bool {
-        let neighbours = self.by_id.get(&id).and_then(|watch| self.by_scope.get(&watch.scope));
-        neighbours.is_some_and(|neighbours| neighbours.asleep.contains(&id))
+        let scope_watches = self.by_id.get(&id).and_then(|watch| self.by_scope.get(&watch.scope));
+        scope_watches.is_some_and(|scope_watches| scope_watches.asleep.contains(&id))
     }
 
     /// Returns the watch that reads next, if the WAL is complete up to `synced`.
     fn take_next(&mut self, synced: Lsn) -> Option<WatchId> {
+        // Watches whose delta is synced now become ready, unless an ingestion still holds back
+        // their feed.
         while let Some((lsn, id)) = self.due.first().copied().filter(|(lsn, _)| *lsn <= synced) {
             self.due.pop_first();
             if self.by_id.get(&id).is_some_and(|watch| self.limit(&watch.scope, synced) < lsn) {
@@ -254,6 +259,8 @@ impl FeedWatches {
                 self.make_ready(id);
             }
         }
+
+        // Serve the tenants round robin.
         loop {
             let later = (Bound::Excluded(self.last_tenant), Bound::Unbounded);
             self.last_tenant =
@@ -285,8 +292,8 @@ impl FeedWatches {
         let mut keys: Vec<(RowKey, Lsn)> =
             changes.map(|change| (change.key.clone(), change.lsn)).collect();
         self.hidden.filter(&watch.scope, watch.through, &mut keys);
-        let neighbours = self.by_scope.get_mut(&watch.scope)?;
-        let joined = watch.joined.max(neighbours.joined);
+        let scope_watches = self.by_scope.get_mut(&watch.scope)?;
+        let joined = watch.joined.max(scope_watches.joined);
         if is_gap || !keys.is_empty() || (!watch.waits && page.finished && joined <= page.next) {
             self.remove(id);
             return Some(Changed {
@@ -306,7 +313,7 @@ impl FeedWatches {
         }
         watch.through = page.next;
         if page.finished {
-            neighbours.asleep.insert(id);
+            scope_watches.asleep.insert(id);
         } else {
             self.make_ready(id);
         }
@@ -316,8 +323,8 @@ impl FeedWatches {
 
 impl ReadyWatches {
     /// Removes and returns the watch that reads next. The watch with the latest cursor has least to
-    /// read, so it gets every second quantum. The other quanta go from partition to partition, so
-    /// that no watch starves.
+    /// read, so it gets every second turn. The other turns go from partition to partition, so that
+    /// no watch starves.
     fn take_next(&mut self) -> Option<WatchId> {
         self.are_queues_next = !self.are_queues_next;
         let next =
@@ -431,14 +438,15 @@ fn scope_of(partition: Partition, place: &Place, below: bool) -> Vec<u8> {
 }
 
 /// Most scopes that are followed without a watch. Guess: the watches that a store renews in a
-/// quarter of a second.
+/// quarter of a second. More cost memory; with fewer, more renewals must read the feed.
 const LINGERING_MAX: usize = if cfg!(test) { 4 } else { 1_024 };
 /// Most pages read at once for watches.
 const READING_MAX: usize = 2;
 /// Most changes in a page, and so in one report.
 const KEYS_MAX: usize = 256;
 /// Bytes of keys after which a page ends, including those of other places. Guess: a few
-/// milliseconds of reading.
+/// milliseconds of reading. Larger pages keep other watches waiting; smaller ones need more reads
+/// to catch up.
 const PAGE_BYTES: usize = 256 << 10;
 
 #[cfg(test)]

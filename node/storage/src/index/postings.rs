@@ -157,6 +157,9 @@ impl Memtables {
     /// Updates the postings after a delta was joined. Returns the bytes of the delta's entries.
     pub(crate) fn post(&mut self, specs: &IndexSpecs, key: &RowKey, delta: Delta<'_>) -> usize {
         let entries = entries_of(Some(specs), key, Some(delta.object));
+
+        // If the key has other postings, some may be outdated now. Computing all of them again
+        // costs by the size of the object, so each delta earns a credit towards that.
         let credit = match self.postings.keys.get_mut(key) {
             Some(posted)
                 if posted
@@ -176,7 +179,7 @@ impl Memtables {
         };
 
         let bytes = entries.iter().map(Vec::len).sum();
-        self.add_work(flush_debt(weight(&entries), 0));
+        self.add_flush_debt(flush_debt(weight(&entries), 0));
         if credit.is_some_and(|credit| credit >= self.entries_bytes(key)) {
             self.post_again(specs, key, false);
         } else {
@@ -288,6 +291,7 @@ const fn memory(entry: &[u8]) -> usize {
 const POSTING_BYTES: usize = 144;
 /// The postings of an object up to this size are computed again with every delta.
 const DELTA_CREDIT_BYTES: usize = 8 << 10;
-/// The limits of one step of a backfill. Guess: a few milliseconds.
+/// The limits of one step of a backfill. Guess: a few milliseconds. Larger steps stall requests;
+/// smaller ones keep the index unusable for longer.
 const BACKFILL_KEYS_MAX: usize = 1 << 11;
 const BACKFILL_BYTES_MAX: usize = 1 << 20;

@@ -134,7 +134,7 @@ impl Store {
 
     /// Updates the postings after a delta was joined. Returns the bytes of the new entries.
     #[inline]
-    pub(crate) fn post(&mut self, key: &RowKey, delta: Delta<'_>) -> usize {
+    pub(crate) fn update_postings(&mut self, key: &RowKey, delta: Delta<'_>) -> usize {
         let Some(specs) = self.rules.indexes.get(&key.keyspace()) else { return 0 };
         if !self.lookups.whole.covers(specs, key) {
             return self.memtables.post(specs, key, delta);
@@ -210,6 +210,9 @@ impl Store {
         } else {
             whole.wanted.remove(key);
         }
+
+        // The row is not cached, or is damaged. Its terms are unknown, so every lookup must name
+        // it.
         let Visible::Ready(mut visible) = visible else {
             let mut wild = entries_of(specs, key, None);
             wild.retain(|entry| {
@@ -224,16 +227,17 @@ impl Store {
         let new: Vec<_> =
             entries.iter().filter(|entry| !self.memtables.postings.has(entry)).cloned().collect();
         if !new.is_empty() {
-            self.memtables.add_work(flush_debt(weight(&new), 0));
+            self.memtables.add_flush_debt(flush_debt(weight(&new), 0));
         }
         self.memtables.postings.replace(key, entries, lsn);
         new.iter().map(Vec::len).sum()
     }
 }
 
-/// Loads in flight. Guess: half of those that keep a disk busy, so that requests do not queue
-/// behind them.
+/// Loads in flight. Guess: half of those that keep a disk busy. With more, the reads of clients
+/// queue behind them; with fewer, rows stay wild for longer.
 const LOADS_COUNT_MAX: usize = 16;
-/// The work of one step, and the least for one key, in bytes. Guess: a few milliseconds.
+/// The work of one step, and the least for one key, in bytes. Guess: a few milliseconds. Larger
+/// steps stall requests; with smaller ones, rows stay wild for longer.
 const STEP_BYTES_MAX: usize = 1 << 20;
 const KEY_WORK_BYTES: usize = 512;

@@ -16,14 +16,14 @@ impl Store {
     /// Returns the flush debt that was counted since the store was opened.
     #[must_use]
     pub const fn flush_debt(&self) -> u64 {
-        self.memtables.counted_work()
+        self.memtables.total_flush_debt()
     }
 
     /// Returns whether the active memtable has reached its limit of flush debt, and must wait for
     /// the flush before it.
     #[must_use]
     pub fn is_flush_behind(&self) -> bool {
-        self.memtables.has_most_work()
+        self.memtables.has_full_flush_debt()
     }
 
     /// Counts the row of `key` for `rows_count` rows whose weight is unknown. Call it before a
@@ -51,7 +51,7 @@ impl Store {
     ) {
         let row = cached_weight
             .filter(|weight| flush_debt(*weight, bytes) > 0 && !self.memtables.is_active(key));
-        self.memtables.add_work(flush_debt(weight.max(row.unwrap_or(0)), bytes));
+        self.memtables.add_flush_debt(flush_debt(weight.max(row.unwrap_or(0)), bytes));
     }
 }
 
@@ -61,4 +61,6 @@ pub(crate) const fn flush_debt(weight: usize, bytes: usize) -> usize {
 }
 
 /// Less work than this is not counted. Guess: it takes a few times as long as the flush of any row.
+/// A larger value lets many medium objects make a flush long unnoticed; a smaller one adds a lookup
+/// to more writes.
 const COUNTED_WEIGHT: usize = 4 << 10;

@@ -1,6 +1,6 @@
 //! The memtables of a store: the active one takes deltas; the frozen one is moved into the rows
-//! piece by piece. A cut does not wait for that, and freezes a further one, which waits for its
-//! turn.
+//! piece by piece. Anti-entropy can freeze further ones during a flush (`maintenance/cuts.rs`),
+//! which wait for their turn.
 //!
 //! Shape: `active` is frozen when it reaches its limit in memory, in the WAL, in flush debt or in
 //! age. The flush begins once everything in it is synced, so rows never have data that the WAL
@@ -43,8 +43,8 @@ pub(crate) struct Memtables {
     /// When `active` was first seen to be aging.
     pub(super) aging_since: Option<Instant>,
     /// The flush debt of all memtables so far, and of those before `active`.
-    work: u64,
-    work_before: u64,
+    flush_debt: u64,
+    flush_debt_before: u64,
     budget: StoreBudget,
 }
 
@@ -63,7 +63,7 @@ struct FrozenMemtable {
     /// it.
     is_ending: bool,
     wal_from: u64,
-    work_before: u64,
+    flush_debt_before: u64,
 }
 
 /// A piece of a frozen memtable.
@@ -90,8 +90,8 @@ impl Memtables {
             unsynced_bytes,
             active_from: 0,
             aging_since: None,
-            work: 0,
-            work_before: 0,
+            flush_debt: 0,
+            flush_debt_before: 0,
             budget,
         }
     }
@@ -106,8 +106,14 @@ impl Memtables {
 
     /// Replaces the entry of an object by the whole object. Returns whether the entry was a whole
     /// object before.
-    pub(crate) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) -> bool {
-        self.active.hold(key, whole, lsn, heals)
+    pub(crate) fn replace_with_whole(
+        &mut self,
+        key: &RowKey,
+        whole: &[u8],
+        lsn: Lsn,
+        heals: bool,
+    ) -> bool {
+        self.active.replace_with_whole(key, whole, lsn, heals)
     }
 
     /// Removes what is held of `extent` up to an lsn, except for the piece being flushed.
@@ -210,25 +216,26 @@ impl Memtables {
     }
 
     /// Counts flush debt for the active memtable.
-    pub(crate) const fn add_work(&mut self, weight: usize) {
-        self.work += weight as u64;
+    pub(crate) const fn add_flush_debt(&mut self, weight: usize) {
+        self.flush_debt += weight as u64;
     }
 
-    pub(crate) const fn counted_work(&self) -> u64 {
-        self.work
+    pub(crate) const fn total_flush_debt(&self) -> u64 {
+        self.flush_debt
     }
 
     /// Returns whether the active memtable has reached its limit of flush debt.
-    pub(crate) fn has_most_work(&self) -> bool {
-        self.work - self.work_before >= self.budget.flush_debt_max() as u64
+    pub(crate) fn has_full_flush_debt(&self) -> bool {
+        self.flush_debt - self.flush_debt_before >= self.budget.flush_debt_max() as u64
             && !self.active.is_empty()
     }
 
     /// Returns whether both memtables together have so much flush debt that the flush must not
     /// rest.
     pub(crate) fn is_urgent(&self) -> bool {
-        let before = self.frozen.front().map_or(self.work_before, |frozen| frozen.work_before);
-        self.work - before >= self.budget.flush_debt_max() as u64 / 4
+        let before =
+            self.frozen.front().map_or(self.flush_debt_before, |frozen| frozen.flush_debt_before);
+        self.flush_debt - before >= self.budget.flush_debt_max() as u64 / 4
     }
 
     /// Returns whether the active memtable should be frozen. While space is scarce, the WAL must
@@ -241,8 +248,8 @@ impl Memtables {
             }
         };
         self.active.bytes() + self.postings.bytes() >= self.budget.memtable_bytes_max()
-            || self.has_most_work()
-            || self.active.has_swollen_entry()
+            || self.has_full_flush_debt()
+            || self.active.has_oversized_entry()
             || (self.wal_end - self.active_from >= wal_bytes_max as u64 && !self.active.is_empty())
     }
 
@@ -251,10 +258,11 @@ impl Memtables {
         self.active.bytes() >= AGING_BYTES_MIN
     }
 
-    /// Returns whether the active memtable's entry of `key` is swollen.
-    pub(crate) fn is_swollen(&self, key: &RowKey) -> bool {
-        self.active.has_swollen_entry()
-            && self.active.get(key).is_some_and(|entry| entry.is_swollen())
+    /// Returns whether the key's unflushed deltas are larger than an object may be. Writes to it
+    /// then wait for the flush.
+    pub(crate) fn exceeds_object_limit(&self, key: &RowKey) -> bool {
+        self.active.has_oversized_entry()
+            && self.active.get(key).is_some_and(|entry| entry.exceeds_object_limit())
     }
 
     /// Freezes the active memtable, unless another one is frozen or it has had no delta after
@@ -284,7 +292,7 @@ impl Memtables {
             pieces_count: 0,
             is_ending: false,
             wal_from: std::mem::replace(&mut self.active_from, self.wal_end),
-            work_before: std::mem::replace(&mut self.work_before, self.work),
+            flush_debt_before: std::mem::replace(&mut self.flush_debt_before, self.flush_debt),
         });
     }
 
@@ -325,6 +333,8 @@ impl Memtables {
         let done = (Bound::Unbounded, Bound::Excluded(left.clone()));
         let keys = piece.range(done.clone()).map(|(key, _)| key.clone()).collect();
         piece.drop_range(&done, piece.last());
+
+        // Rows that were dropped during the flush must not be written with the remainder.
         let drops = drops.clone();
         for (extent, through) in &drops {
             piece.drop_range(&extent.bounds(), *through);
@@ -341,8 +351,11 @@ impl Memtables {
     /// Unsynced records count like memtables. While space is scarce, a far smaller WAL counts as
     /// full, but only for large writers.
     pub(crate) fn pressure(&self, free_space: DiskSpace) -> f32 {
+        // The part of the WAL's budget that unflushed records use.
         let wal_from = self.frozen.front().map_or(self.active_from, |frozen| frozen.wal_from);
         let wal = (self.wal_end - wal_from) as f32 / self.budget.wal_bytes as f32;
+
+        // Memory: 0 where a memtable is frozen, and 1 where all together are full.
         let begin = self.budget.memtable_bytes_max();
         let full = self.budget.memtables_bytes_max();
         let written =
@@ -385,7 +398,9 @@ impl Memtables {
 /// Most frozen memtables: a full one, and the cuts of two own exchanges and of some peers.
 /// `pressure` bounds their sum.
 const FROZEN_MAX: usize = 8;
-/// Guess: a smaller memtable is flushed within a second or two, so it may stay.
+/// Size from which a memtable is also flushed by age. Guess: a smaller one is flushed within a
+/// second or two, so it may stay. A larger value makes anti-entropy wait longer for its flush; a
+/// smaller one causes more small flushes.
 const AGING_BYTES_MIN: usize = 8 << 20;
 /// While space is scarce, the WAL is full at its size divided by this: by default a quarter of the
 /// disk's reserve.

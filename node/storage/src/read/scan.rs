@@ -58,7 +58,7 @@ impl Store {
             self.refused(key, out);
         }
         self.scans.finish(read.id, page);
-        self.reveal(events);
+        self.announce_synced(events);
     }
 }
 
@@ -144,7 +144,7 @@ pub(crate) fn join_page(
     tables: &ScanMemtables<'_>,
     cache: &mut Cache,
 ) -> ScanPage {
-    let (found, mut finished) = gather(request, read, tables);
+    let (found, mut finished) = collect_keys(request, read, tables);
     let mut page = ScanPage { may_lack_rows: read.suspect.is_some(), ..ScanPage::default() };
     let mut bytes = 0;
     let mut joined_bytes = 0;
@@ -159,7 +159,8 @@ pub(crate) fn join_page(
             finished = false;
             break;
         }
-        match at_hand(key, &found, cache).or_else(|| visible(&found, tables.lww, cache, &mut arena))
+        match from_cache(key, &found, cache)
+            .or_else(|| visible(&found, tables.lww, cache, &mut arena))
         {
             Some((object, lsn)) => {
                 bytes += object.len();
@@ -177,7 +178,7 @@ pub(crate) fn join_page(
 
 /// Collects the keys in the part of the range that every source covers, in scan order. Also returns
 /// whether the range ends there.
-fn gather<'a>(
+fn collect_keys<'a>(
     request: &ScanRequest,
     read: &'a ScannedRows,
     tables: &ScanMemtables<'a>,
@@ -228,6 +229,7 @@ fn gather<'a>(
     (found, horizon.is_none())
 }
 
+/// Returns the key that a scan in this direction reaches first.
 fn nearer(reverse: bool, a: Option<RowKey>, b: Option<RowKey>) -> Option<RowKey> {
     match (a, b) {
         (Some(a), Some(b)) => Some(if reverse { a.max(b) } else { a.min(b) }),
@@ -236,7 +238,7 @@ fn nearer(reverse: bool, a: Option<RowKey>, b: Option<RowKey>) -> Option<RowKey>
 }
 
 /// Returns an object from the cache, if it has entries in a memtable.
-fn at_hand(key: &RowKey, found: &KeyParts<'_>, cache: &mut Cache) -> Option<(Bytes, Lsn)> {
+fn from_cache(key: &RowKey, found: &KeyParts<'_>, cache: &mut Cache) -> Option<(Bytes, Lsn)> {
     let is_joined = found.entries.iter().flatten().next().is_some();
     let Visible::Ready(mut visible) = is_joined.then(|| cache.get(key, None))? else { return None };
     Some((visible.bytes(), visible.lsn()))
@@ -255,6 +257,8 @@ fn visible(
         return None;
     }
     let stored = found.row.and_then(|row| row.object.as_ref());
+
+    // If only one source has the key, its bytes can be returned without decoding them.
     match (stored, entries.clone().next(), entries.clone().count()) {
         (Some((bytes, lsn)), None, _) => return Some((bytes.clone(), *lsn)),
         (None, Some(entry), 1) => {

@@ -22,10 +22,10 @@ use crate::key::{PARTITION_BYTES, RowKey, encode_partition, split_partition};
 use crate::row::{Row, SealedKind};
 use crate::tree::{Fanout, KeySpan};
 
+use super::corrupt_keys::Search;
 use super::feed::feed_key;
 use super::ranges::{Level, Totals, rows_within};
 use super::snapshot::{ReadBytes, Snapshot};
-use super::strays::Search;
 
 /// The read-ahead of one loop. The default one reads nothing.
 #[derive(Clone, Default)]

@@ -6,8 +6,8 @@
 //! that commit, and the copy stores its cursor in each of its own.
 //! Source: docs/design/storage.md#compaction.
 //! Invariants: below its cursor, a copy equals the source's last commit, or after a crash the one
-//! before. A copy that meets a stray row is given up, because the key that the stray hides would be
-//! absent in it.
+//! before. A copy that meets a row with a corrupt key is given up, because the true key would
+//! simply be absent in it.
 
 use std::borrow::Cow;
 use std::ops::Bound::Unbounded;
@@ -24,11 +24,11 @@ use crate::rowset::WriteVolume;
 use crate::rules::StorageRule;
 
 use super::ahead::{ReadAhead, RowsLeft};
+use super::corrupt_keys::Search;
 use super::files::{Run, ordinal, prefix};
 use super::objects::{Codec, DICTIONARIES, Objects, ROW_PIECES, ReadPairs};
 use super::snapshot::ReadBytes;
 use super::sorted::{KeyValue, write_sorted};
-use super::strays::Search;
 use super::transaction::{Transaction, Usage, merge_state, split_numbers};
 use super::{
     COUNTS, EXPIRIES, FEED, INDEXES, Pairs, QUARANTINE, RANGES, ROW_COUNTS, ROWS, RowsWriter,
@@ -55,10 +55,11 @@ pub(super) struct TableKey {
 
 enum CopiedChunk {
     Written(WriteVolume),
-    /// The source has a stray beside this key of a row or an index entry.
-    Stray(TableKey),
-    /// The same in the feed. Without the stray, its readers would not notice the missing change.
-    FeedStray(Vec<u8>),
+    /// The table of rows or of index entries has a corrupt key beside this one.
+    CorruptKey(TableKey),
+    /// The feed has a corrupt key beside this one. A copy without that entry would hide from its
+    /// readers that a change is missing.
+    CorruptFeedKey(Vec<u8>),
 }
 
 /// A key with its value, as a table stores them.
@@ -102,6 +103,9 @@ impl RowsCopy {
         {
             return Ok(());
         }
+
+        // The source has stored the keys that its last commit changed. A copy that is further
+        // behind cannot be continued.
         let note = read_note(&from.database, CHANGED)?;
         let ([commit], mut rest) = split_numbers(&note).ok_or_else(unusable)?;
         if commit != from.usage().commits || commit != self.followed + 1 {
@@ -133,14 +137,16 @@ impl RowsCopy {
             let start = self.next.key.clone().max(prefix(self.run.start));
             let source = from.table(table)?;
             let pairs = self.advance(&source, from.reader().snapshot().read_ahead(), &mut left)?;
-            if let Some(key) = stray(table, &source, &start, |key| self.has_passed(table, key))? {
-                return Ok(CopiedChunk::Stray(TableKey { table, key }));
+            if let Some(key) =
+                find_corrupt_key(table, &source, &start, |key| self.has_passed(table, key))?
+            {
+                return Ok(CopiedChunk::CorruptKey(TableKey { table, key }));
             }
             if Some(table) == followed_table(FEED)
                 && let Ok(Some(key)) = Search::ascending(SealedKind::Feed, &start)
                     .run(&source, |key, _| Ok(self.has_passed(table, key)))
             {
-                return Ok(CopiedChunk::FeedStray(key));
+                return Ok(CopiedChunk::CorruptFeedKey(key));
             }
             put(&transaction, from, table, &pairs)?;
             written.rows += if table == ROWS_TABLE { pairs.len() as u64 } else { 0 };
@@ -198,6 +204,7 @@ impl RowsCopy {
             pairs.push(pair);
         }
 
+        // Keep only the entries of this copy's partitions, in order and once each.
         pairs.retain(|pair| start <= pair.key && self.has_passed(table, &pair.key));
         pairs.sort_by(|a, b| a.key.cmp(&b.key));
         pairs.dedup_by(|a, b| a.key == b.key);
@@ -230,7 +237,7 @@ impl RowsCopy {
                         keys.clone().take(count).map(|changed| changed.key.clone()).collect();
                     read_ahead::fetch(next, move |key: &Vec<u8>| {
                         if table == ROWS_TABLE {
-                            _ = stray(table, &own, key, |found| found == key);
+                            _ = find_corrupt_key(table, &own, key, |found| found == key);
                         } else {
                             _ = own.get(key.as_slice());
                         }
@@ -239,8 +246,8 @@ impl RowsCopy {
                 // The wait for this page starts the read-ahead.
                 target.get(key.as_slice()).map_err(failed)?;
                 let is_key = |found: &[u8]| found == key;
-                if stray(table, &source, key, is_key)?
-                    .or(stray(table, &target, key, is_key)?)
+                if find_corrupt_key(table, &source, key, is_key)?
+                    .or(find_corrupt_key(table, &target, key, is_key)?)
                     .is_some()
                 {
                     return Err(unusable());
@@ -281,6 +288,7 @@ impl RowsCopy {
         Ok(self.database)
     }
 
+    /// Returns whether the entry belongs to this copy's partitions, and lies before its cursor.
     fn has_passed(&self, table: u8, key: &[u8]) -> bool {
         let is_in_run =
             |offset: usize| self.run.contains(&ordinal(key.get(offset..).unwrap_or_default()));
@@ -310,16 +318,16 @@ impl RowsWriter {
         let written = match chunk.flatten() {
             None => WriteVolume::default(),
             Some(CopiedChunk::Written(written)) => written,
-            Some(CopiedChunk::FeedStray(key)) => {
+            Some(CopiedChunk::CorruptFeedKey(key)) => {
                 self.copies.get_mut().clear();
-                self.change_rows(|_, tables| super::feed::remove_stray(tables, &key))?;
+                self.change_rows(|_, tables| super::feed::remove_corrupt_key(tables, &key))?;
                 return Ok((WriteVolume::default(), false));
             }
-            Some(CopiedChunk::Stray(TableKey { table, key })) => {
+            Some(CopiedChunk::CorruptKey(TableKey { table, key })) => {
                 self.copies.get_mut().clear();
                 self.change_rows(|_, tables| {
                     if table == ROWS_TABLE {
-                        tables.remove_strays(&key, None, 1)
+                        tables.remove_corrupt_keys(&key, None, 1)
                     } else {
                         tables.discard_section(&key).map(drop)
                     }
@@ -355,6 +363,8 @@ impl RowsWriter {
     ) -> Result<(), StoreFailure> {
         let mut copies = self.copies.take();
         copies.retain(|_| !transaction.has_unknown_change.get());
+
+        // Keys beyond the cursors will be copied later anyway.
         let mut changed = transaction.changed.take().unwrap_or_default().into_inner();
         changed.retain(|changed| {
             copies.iter().any(|copy| copy.has_passed(changed.table, &changed.key))
@@ -366,6 +376,8 @@ impl RowsWriter {
         } else {
             put_note(&transaction, CHANGED, &[transaction.usage.commits + 1], &changed)?;
         }
+
+        // The source commits first. After a crash in between, `catch_up` repeats the noted keys.
         transaction.commit()?;
         self.publish()?;
 
@@ -415,9 +427,9 @@ impl RowsWriter {
     }
 }
 
-/// Returns a key beside a stray, if there is one among or next to the rows or index entries from
-/// `start` on that `goes_on` accepts.
-fn stray(
+/// Searches the rows or index entries from `start` on, while `goes_on` accepts them. If there is a
+/// corrupt key among or next to them, returns a key beside it.
+fn find_corrupt_key(
     table: u8,
     pairs: &impl ReadPairs,
     start: &[u8],

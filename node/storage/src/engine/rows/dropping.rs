@@ -97,6 +97,9 @@ impl RowsWriter {
         let mut chunk = WriteVolume { chunks: 1, ..WriteVolume::default() };
         let next = self.change_rows(|transaction, tables| {
             put_state(transaction, DROPS, drops)?;
+
+            // The first step keeps a replay from restoring the rows, and tells readers of the feed
+            // that they have missed changes.
             if from.is_none() {
                 mark_dropped(transaction, &extent, through)?;
                 let mut counts = partition_counts::load(tables, partition)?;
@@ -124,7 +127,7 @@ pub(super) fn remove_rows(
     chunk: &mut WriteVolume,
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
     let partition = removal.partition;
-    tables.remove_strays(
+    tables.remove_corrupt_keys(
         removal.start,
         successor(removal.prefix.to_vec()).as_deref(),
         bounds.rows_max,

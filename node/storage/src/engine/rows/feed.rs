@@ -22,13 +22,13 @@ use crate::row::{Row, SealedKind, seal, unseal};
 use crate::rowset::{FeedRow, FeedRows};
 
 use super::ahead::{ReadAhead, named_rows};
+use super::corrupt_keys::{Search, is_corrupt, remove_beside};
 use super::floors::KeyspaceFloors;
 use super::flush::{Bounds, RowTables, put_counts};
 use super::objects::ReadPairs;
 use super::partition_counts::{self, PartitionCounts};
 use super::snapshot::Snapshot;
 use super::sorted::{KeyValue, write_sorted};
-use super::strays::{Search, is_stray, remove_beside};
 use super::transaction;
 use super::with_range;
 
@@ -105,7 +105,7 @@ pub(super) fn reset(
         .rev()
     {
         let (key, value) = entry.map_err(failed)?;
-        if !is_stray(SealedKind::Feed, key.value(), value.value()) {
+        if !is_corrupt(SealedKind::Feed, key.value(), value.value()) {
             counts.floor = counts.floor.max(lsn_of(key.value()).unwrap_or_default());
             break;
         }
@@ -135,12 +135,14 @@ impl Trim {
         bounds: Bounds,
         free_space: DiskSpace,
     ) -> Self {
-        // It is cheaper to read a small partition than a feed that is much larger.
+        // A feed may take a share of its partition, and at least `feed_bytes_min`. But it should
+        // not be much larger than the rows: reading a small partition whole is cheaper.
         let slack = bounds.feed_bytes_min / SLACK_DIVISOR;
         let mut kept_max =
             (counts.bytes / SHARE_DIVISOR).max(bounds.feed_bytes_min.min(counts.bytes + slack));
         if free_space >= DiskSpace::Scarce {
-            // Removals and sweeps go on, and the pages of their entries can be half empty.
+            // Space is scarce, so remove twice as much as was added. Deletes and sweeps still add
+            // entries, and pages can be half empty.
             kept_max = kept_max.min(counts.feed_bytes.saturating_sub(2 * added_bytes).max(slack));
         }
         Self { kept_max, removed_max: 2 * added_bytes + bounds.bytes_max as u64 / 2 }
@@ -160,18 +162,21 @@ pub(super) fn trim(
     let mut removed_bytes = 0;
     let mut cursor = tables.feed.lower_bound(Bound::Included(start.as_slice())).map_err(failed)?;
     let before = cursor.peek_prev().map_err(failed)?;
-    let mut has_stray =
-        before.is_some_and(|(key, value)| is_stray(SealedKind::Feed, key.value(), value.value()));
+    let mut has_corrupt_key =
+        before.is_some_and(|(key, value)| is_corrupt(SealedKind::Feed, key.value(), value.value()));
     while removed_bytes < trim.removed_max
         && let Some((key, value)) = cursor.next().map_err(failed)?
     {
         let key = key.value();
         let value = value.value();
-        has_stray |= is_stray(SealedKind::Feed, key, value);
-        let Some(lsn) = lsn_of(key).filter(|_| !has_stray && key.starts_with(&start)) else {
+        has_corrupt_key |= is_corrupt(SealedKind::Feed, key, value);
+        let Some(lsn) = lsn_of(key).filter(|_| !has_corrupt_key && key.starts_with(&start)) else {
             break;
         };
         let bytes = (key.len() + value.len()) as u64;
+
+        // An entry above the floor still counts. Remove it only while the feed is too large, and
+        // raise the floor so that slow readers notice.
         if lsn > counts.floor {
             if counts.feed_bytes <= trim.kept_max {
                 break;
@@ -193,21 +198,21 @@ pub(super) fn trim(
         tables.feed.retain_in::<&[u8], _>(range, |_, _| false).map_err(failed)?;
     }
     let written = put_counts(&mut tables.counts, partition, counts)?;
-    if has_stray {
-        remove_stray(tables, &start)?;
+    if has_corrupt_key {
+        remove_corrupt_key(tables, &start)?;
     }
     Ok(written)
 }
 
-/// Returns whether a stray lies beside the place of `key`.
-pub(super) fn has_stray(feed: &impl ReadPairs, key: &[u8]) -> Result<bool, StoreFailure> {
+/// Returns whether a corrupt key lies beside the place of `key`.
+pub(super) fn has_corrupt_key(feed: &impl ReadPairs, key: &[u8]) -> Result<bool, StoreFailure> {
     for start in [Bound::Included(key), Bound::Excluded(key)] {
         let mut cursor = feed.lower_bound(start).map_err(failed)?;
         let neighbors = [cursor.peek_prev().map_err(failed)?, cursor.peek_next().map_err(failed)?];
         if neighbors
             .iter()
             .flatten()
-            .any(|(key, value)| is_stray(SealedKind::Feed, key.value(), value.value()))
+            .any(|(key, value)| is_corrupt(SealedKind::Feed, key.value(), value.value()))
         {
             return Ok(true);
         }
@@ -215,9 +220,13 @@ pub(super) fn has_stray(feed: &impl ReadPairs, key: &[u8]) -> Result<bool, Store
     Ok(false)
 }
 
-/// Removes a stray beside the place of `key`, if there is one. Readers from before then see a gap.
-pub(super) fn remove_stray(tables: &mut RowTables<'_>, key: &[u8]) -> Result<(), StoreFailure> {
-    let is_removed = has_stray(&tables.feed, key)?
+/// Removes a corrupt key beside the place of `key`, if there is one. Readers from before then see a
+/// gap.
+pub(super) fn remove_corrupt_key(
+    tables: &mut RowTables<'_>,
+    key: &[u8],
+) -> Result<(), StoreFailure> {
+    let is_removed = has_corrupt_key(&tables.feed, key)?
         && remove_beside(&mut tables.feed, SealedKind::Feed, key)?.is_some();
     if is_removed { reset_all(tables) } else { Ok(()) }
 }
@@ -276,7 +285,7 @@ impl Snapshot {
         let search =
             Search { kind: SealedKind::Feed, start: Bound::Excluded(&start), reverse: false };
         let mut failure = None;
-        let stray = search.run(&self.feed, |key, sealed| {
+        let corrupt_at = search.run(&self.feed, |key, sealed| {
             let goes_on = if key.starts_with(&start[..PARTITION_BYTES]) {
                 reading.take(key, sealed)
             } else {
@@ -284,9 +293,9 @@ impl Snapshot {
             };
             Ok(goes_on.map_err(|error| failure = Some(error)) == Ok(true))
         });
-        match stray {
+        match corrupt_at {
             Ok(None) => {}
-            // Entries that were written beside a stray can be out of order.
+            // Entries that were written beside a corrupt key can be out of order.
             Ok(Some(_)) | Err(StoreFailure::Damaged { .. }) => reading.page.floor = UNUSABLE,
             Err(other) => return Err(other),
         }
@@ -373,6 +382,8 @@ impl FeedReading<'_> {
         let is_watched = self.request.content != FeedContent::Objects;
         self.read_ahead(lsn);
         self.searches_count += 1;
+
+        // The row was removed since. A watch cannot report what it was, and must be told of a gap.
         let Some(value) = self.snapshot.rows.get(key.as_bytes()).map_err(failed)? else {
             if is_watched {
                 self.page.floor = self.page.floor.max(lsn);
@@ -381,6 +392,7 @@ impl FeedReading<'_> {
         };
 
         let object = match Row::decode(key.as_bytes(), value.value()) {
+            // The row has changed again, and a later entry will report it.
             Some(row) if row.lsn != lsn => return Ok(()),
             Some(Row { partial: true, .. }) | None => None,
             Some(_) if is_watched => Some(Bytes::new()),
@@ -435,5 +447,6 @@ const SHARE_DIVISOR: u64 = 20;
 /// changes of a few busy rows.
 const SLACK_DIVISOR: u64 = 64;
 /// Most rows searched for one page, so that a long run of outdated entries does not block the
-/// reader. Guess: a second of a slow disk.
+/// reader. Guess: a second of a slow disk. More would hold a reader thread for longer; fewer would
+/// give more empty pages.
 const SEARCHES_MAX: usize = 1_024;

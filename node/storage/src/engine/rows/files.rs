@@ -1,5 +1,7 @@
 //! The rows files of a store. Each holds a run of partitions, with all their tables.
 //!
+//! A *run* is a range of consecutive partitions. Large files are split, because each commit writes
+//! a map of all pages of its file.
 //! Shape: the runs cover all partitions in key order, and the last one has all hints. A new store
 //! has one file. `compaction` shrinks and splits files, and removes empty ones. Work is divided
 //! among the files here.
@@ -121,6 +123,7 @@ impl RowsFiles {
         if self.files.len() > 1 && self.listed_at != self.at() { self.list() } else { Ok(()) }
     }
 
+    /// Writes the list of the files, with their numbers of commits, into the meta file.
     fn list(&mut self) -> Result<(), StoreFailure> {
         let listed = |file: &RowsFile| ListedFile {
             number: file.number,
@@ -134,6 +137,7 @@ impl RowsFiles {
         })
     }
 
+    /// Runs `work` on one file, and shows the resulting progress in the snapshots of all files.
     fn change<T>(
         &mut self,
         index: usize,
@@ -141,7 +145,9 @@ impl RowsFiles {
     ) -> Result<T, StoreFailure> {
         let file = &mut self.files[index];
         let was_copied = file.writer.is_copied();
-        let done = self.reader.blaming(file.number, || work(&mut file.writer))?;
+        let done = self.reader.tracking_damage(file.number, || work(&mut file.writer))?;
+
+        // The work has given up a compaction.
         if was_copied && !file.writer.is_copied() {
             self.remove_copies()?;
         }
@@ -155,7 +161,7 @@ impl RowsFiles {
             self.files.iter_mut().filter(|file| file.writer.reader().at() != at)
         {
             writer.store_at = at;
-            self.reader.blaming(*number, || writer.publish())?;
+            self.reader.tracking_damage(*number, || writer.publish())?;
         }
         Ok(())
     }

@@ -115,6 +115,9 @@ impl RowsWriter {
             digest_key: &work.digest_key,
             free_space: work.free_space,
         };
+
+        // The progress that the last chunk commits. `REPLAY_FROM` allows the WAL to drop its
+        // records.
         let mut marks = vec![(PIECES, self.reader().at().pieces + 1)];
         marks.extend(work.replay_from.map(|replay_from| (REPLAY_FROM, replay_from.0)));
         let (written, left) = self.write(&rows, rules, &marks, &mut |chunk| {
@@ -171,6 +174,9 @@ impl RowsWriter {
                 let (done, chunk) = write_chunk(tables, rows, rules, bounds)?;
                 let pauses =
                     T::MAY_PAUSE && written.weight + chunk.weight >= bounds.weight_max as u64;
+
+                // Record the progress in the same transaction as the last rows, so that a crash
+                // cannot separate them.
                 if done == rest.len()
                     || done == own_count && StorageRule::FlushesEndInLastFile.is_broken()
                 {
@@ -182,6 +188,8 @@ impl RowsWriter {
                         forget_marks(transaction, Lsn(*replay_from))
                     })?;
                 } else if pauses {
+                    // Readers must see that the rows have changed, but the WAL is still needed for
+                    // the rest.
                     let mut begun = marks.iter().filter(|(name, _)| *name != REPLAY_FROM);
                     begun.try_for_each(|(name, number)| put_state(transaction, name, *number))?;
                 }
@@ -260,14 +268,16 @@ pub(super) fn write_chunk<T: JoinSource>(
             || plain_bytes.get() >= bounds.bytes_max
             || weight.get() >= bounds.weight_max
     };
+
+    // Merge each row with the stored one, and collect what changes in the derived tables.
     let mut ahead = tables.ahead.clone();
     let mut rest = rows.iter();
-    let done = write_sorted(&mut tables.rows, rows, is_full, |row, beneath| {
+    let done = write_sorted(&mut tables.rows, rows, is_full, |row, existing| {
         let next = |count| rest.clone().take(count).map(T::sized_key).collect();
         ahead.writes(bounds.fanout, bounds.bytes_max.saturating_sub(plain_bytes.get()), next);
         rest.next();
 
-        let Some(joined) = row.join(&rules, &mut tables.objects, &indexes, beneath)? else {
+        let Some(joined) = row.join(&rules, &mut tables.objects, &indexes, existing)? else {
             return Ok(None);
         };
         let key = joined.change.key.clone();
@@ -286,7 +296,12 @@ pub(super) fn write_chunk<T: JoinSource>(
         changes.push(joined.change);
         Ok(Some(Cow::Owned(joined.value)))
     })?;
-    rows.get(done).map_or(Ok(()), |next| tables.remove_strays(next.key(), None, 0))?;
+
+    // The write also stops before a row beside a corrupt key. Remove that, so that the next chunk
+    // can go on.
+    rows.get(done).map_or(Ok(()), |next| tables.remove_corrupt_keys(next.key(), None, 0))?;
+
+    // Update the derived tables: indexes, counts, feeds and Merkle trees.
     written.feed_bytes += tables.change_entries(entries)?;
 
     for changes in changes.chunk_by(|a, b| a.key.partition() == b.key.partition()) {
@@ -297,7 +312,7 @@ pub(super) fn write_chunk<T: JoinSource>(
             after: Some(change.facts),
         });
         written.feed_bytes += row_counts::update(tables, partition, facts)?;
-        follow(tables, changes, bounds, rules.free_space, &mut written)?;
+        update_feed_and_counts(tables, changes, bounds, rules.free_space, &mut written)?;
     }
     tables.update_trees(bounds.fanout)?;
     written.digests_bytes = tables.tree.written_bytes;
@@ -305,7 +320,7 @@ pub(super) fn write_chunk<T: JoinSource>(
 }
 
 /// Updates feed and counts after `changes`, all of one partition.
-fn follow(
+fn update_feed_and_counts(
     tables: &mut RowTables<'_>,
     changes: &[RowChange<'_>],
     bounds: Bounds,
@@ -317,6 +332,8 @@ fn follow(
     counts.rows += changes.iter().filter(|change| change.facts_before.is_none()).count() as u64;
     counts.bytes = counts.bytes.saturating_add_signed(changes.iter().map(RowChange::growth).sum());
 
+    // Entries at or below the floor would never be read. Tell the readers of their keyspaces about
+    // the gap instead.
     for unlisted in changes.iter().filter(|change| change.lsn <= counts.floor) {
         counts.floors.raise(unlisted.key.keyspace(), unlisted.lsn);
     }
@@ -346,7 +363,8 @@ const PAGE_BYTES: usize = 4096;
 /// each.
 const ROW_PAGES_MAX: usize = 4;
 /// Bytes of entries for which a file has one branch or page of ranges. Guess, for keys of some ten
-/// bytes.
+/// bytes. Too large a value makes chunks overflow the page cache, so that pages are written twice.
+/// Too small a value makes chunks small, and so costs more commits.
 const BYTES_PER_SHARED_PAGE: u64 = 32 * PAGE_BYTES as u64;
 /// Fewest rows of a full chunk, however small the cache is. With fewer, the two syncs of each chunk
 /// cost more than writing pages twice.

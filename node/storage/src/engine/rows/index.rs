@@ -1,11 +1,12 @@
 //! The table `indexes`: the entries of all indexes, which change in the transaction of their rows.
 //!
-//! Shape: each section begins with a *header*, which has the definition and the progress of the
-//! build. Entries without a header are garbage, which sweeps remove. So removing a header drops a
-//! section, or has it built again.
+//! Shape: a *section* is the part of one index in one partition. It begins with a *header*, which
+//! has the definition and the progress of the build. Entries without a header are garbage, which
+//! sweeps remove. So removing a header drops a section, or has it built again.
 //! Source: docs/design/storage.md#indexes, docs/formats/rows.md#indexes.
-//! Invariants: every change of rows follows the headers in the file, whatever indexes the store
-//! knows. Each readable row that a build has passed has all its entries.
+//! Invariants: an entry changes in the transaction of its row, because a lost entry would hide the
+//! row from queries. Every change of rows follows the headers in the file, whatever indexes the
+//! store knows. Each readable row that a build has passed has all its entries.
 
 mod building;
 mod lookup;
@@ -28,10 +29,10 @@ use crate::row::{SealedKind, seal, unseal};
 
 pub(super) use self::building::IndexTask;
 pub(super) use self::lookup::IndexScrub;
+use super::corrupt_keys::{Search, is_corrupt, out_of_order, remove_beside};
 use super::flush::RowTables;
 use super::objects::ReadPairs;
 use super::sorted::{KeyValue, write_sorted};
-use super::strays::{Search, is_stray, out_of_order, remove_beside};
 
 #[derive(Clone, Debug)]
 pub(super) struct SectionHeader {
@@ -51,8 +52,8 @@ pub(super) struct SectionHeader {
 struct Sections {
     /// `None` for a section that has only garbage.
     headers: BTreeMap<Section, Option<SectionHeader>>,
-    /// A key beside a stray, which may hide a section.
-    stray: Option<Vec<u8>>,
+    /// The neighbor of a corrupt key that may hide a section.
+    corrupt_at: Option<Vec<u8>>,
 }
 
 /// The indexes that a change of rows must keep.
@@ -118,11 +119,13 @@ impl RowTables<'_> {
         }
         for extent in extents.filter(|extent| last.replace(*extent) != Some(*extent)) {
             let mut sections = Sections::read(&self.indexes, &extent.prefix())?;
-            while let Some(key) = &sections.stray {
-                self.remove_index_stray(key)?;
+            while let Some(key) = &sections.corrupt_at {
+                self.remove_corrupt_entry(key)?;
                 sections = Sections::read(&self.indexes, &extent.prefix())?;
             }
             for (section, spec) in wanted_sections(wanted, extent) {
+                // An index over no rows is complete at once. So a partition that arrives by
+                // transfer needs no build.
                 if !matches!(sections.headers.get(&section), Some(Some(_)))
                     && !may_have_rows(&self.rows, extent)?
                 {
@@ -157,7 +160,7 @@ impl RowTables<'_> {
         for (at, entry) in removed.iter().enumerate() {
             ahead.entries(&removed[at..]);
             let sealed = self.indexes.remove(entry).map_err(failed)?;
-            match sealed.map(|sealed| is_stray(SealedKind::Index, entry, sealed.value())) {
+            match sealed.map(|sealed| is_corrupt(SealedKind::Index, entry, sealed.value())) {
                 Some(false) => count(entry, -1),
                 Some(true) => _ = self.discard_section(entry)?,
                 None => {}
@@ -166,6 +169,8 @@ impl RowTables<'_> {
 
         let mut ahead = self.ahead.clone();
         let mut rest = &added[..];
+
+        // `write_sorted` stops early only at a corrupt key. Remove that, and go on.
         while !rest.is_empty() {
             write_sorted(
                 &mut self.indexes,
@@ -178,9 +183,10 @@ impl RowTables<'_> {
                     Ok(stored.is_none().then(|| Cow::Owned(seal(SealedKind::Index, entry, &[]))))
                 },
             )?;
-            rest.first().map_or(Ok(()), |entry| self.remove_index_stray(entry))?;
+            rest.first().map_or(Ok(()), |entry| self.remove_corrupt_entry(entry))?;
         }
 
+        // Update the totals in the header of each section that has changed.
         let summed: BTreeSet<_> =
             added.iter().filter(|entry| is_summed(entry)).map(|entry| Section::of(entry)).collect();
         for (section, [entries_count, bytes]) in growth {
@@ -197,29 +203,29 @@ impl RowTables<'_> {
         Ok(added.iter().map(|entry| stored_bytes(entry)).sum())
     }
 
-    /// Removes the header of the section of `key`, the strays beside `key`, and the headers of
-    /// their sections. Returns whether there was a stray.
+    /// Removes the header of the section of `key`, the corrupt keys beside `key`, and the headers
+    /// of their sections. Returns whether there was a corrupt key.
     pub(super) fn discard_section(&mut self, key: &[u8]) -> Result<bool, StoreFailure> {
         let header_of =
             |key: &[u8]| Section::of(key).map(|section| (section.prefix().to_vec(), true));
         let mut places: Vec<_> =
             header_of(key).into_iter().chain([(key.to_vec(), false)]).collect();
-        let mut has_stray = false;
+        let mut has_corrupt_key = false;
         while let Some((key, is_header)) = places.pop() {
             if let Some(gap) = remove_beside(&mut self.indexes, SealedKind::Index, &key)? {
-                has_stray = true;
+                has_corrupt_key = true;
                 places.push((key, is_header));
-                // The stray was a header, or belonged to the section before it.
+                // The corrupt key was a header, or belonged to the section before it.
                 places.extend(gap.before.as_deref().and_then(header_of));
             } else if is_header {
                 self.indexes.remove(&key).map_err(failed)?;
             }
         }
-        Ok(has_stray)
+        Ok(has_corrupt_key)
     }
 
-    /// Removes a stray that this transaction has met.
-    fn remove_index_stray(&mut self, key: &[u8]) -> Result<(), StoreFailure> {
+    /// Removes a corrupt key that this transaction has met.
+    fn remove_corrupt_entry(&mut self, key: &[u8]) -> Result<(), StoreFailure> {
         self.discard_section(key)?.then_some(()).ok_or_else(out_of_order)
     }
 
@@ -268,7 +274,7 @@ impl Sections {
         let mut found = Self::default();
         let mut from = Some(prefix.to_vec());
         while let Some(start) = from.take() {
-            let stray =
+            let corrupt_at =
                 Search::ascending(SealedKind::Index, &start).run(table, |key, sealed| {
                     if let Some(section) = Section::of(key).filter(|_| key.starts_with(prefix)) {
                         found.headers.insert(section, SectionHeader::decode(key, sealed));
@@ -276,7 +282,7 @@ impl Sections {
                     }
                     Ok(false)
                 })?;
-            found.stray = found.stray.or(stray);
+            found.corrupt_at = found.corrupt_at.or(corrupt_at);
         }
         Ok(found)
     }
@@ -297,11 +303,11 @@ fn wanted_sections(
 fn may_have_rows(rows: &impl ReadPairs, extent: Extent) -> Result<bool, StoreFailure> {
     let prefix = extent.prefix();
     let mut has_rows = false;
-    let stray = Search::ascending(SealedKind::Row, &prefix).run(rows, |key, _| {
+    let corrupt_at = Search::ascending(SealedKind::Row, &prefix).run(rows, |key, _| {
         has_rows = key.starts_with(&prefix);
         Ok(false)
     })?;
-    Ok(has_rows || stray.is_some())
+    Ok(has_rows || corrupt_at.is_some())
 }
 
 /// Returns the length of an entry with its checksum.

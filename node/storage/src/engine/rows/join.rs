@@ -39,7 +39,7 @@ pub(super) trait JoinSource: KeyValue {
         rules: &RowRules<'_>,
         objects: &mut Objects<Bytes<'_>>,
         indexes: &KeptIndexes,
-        beneath: Option<&[u8]>,
+        existing: Option<&[u8]>,
     ) -> Result<Option<JoinedRow<'_>>, StoreFailure>;
 }
 
@@ -99,9 +99,11 @@ impl JoinSource for FrozenEntry<'_> {
         rules: &RowRules<'_>,
         objects: &mut Objects<Bytes<'_>>,
         indexes: &KeptIndexes,
-        beneath: Option<&[u8]>,
+        existing: Option<&[u8]>,
     ) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
-        let mut row = Beneath::read(objects, indexes, self.key, beneath)?;
+        let mut row = ExistingRow::read(objects, indexes, self.key, existing)?;
+
+        // Only a whole object from other replicas makes a partial row complete again.
         row.partial &= !self.entry.heals;
         let bytes =
             row.merge(self.entry.object(), rules).map_or_else(|| self.entry.encoded(), Cow::Owned);
@@ -129,12 +131,12 @@ impl JoinSource for IngestRow {
         rules: &RowRules<'_>,
         objects: &mut Objects<Bytes<'_>>,
         indexes: &KeptIndexes,
-        beneath: Option<&[u8]>,
+        existing: Option<&[u8]>,
     ) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
         let incoming = Object::decode_shared(&self.object).map_err(|_| StoreFailure::Damaged {
             reason: format!("the data loaded for {:?} is not a valid object", self.key),
         })?;
-        let mut row = Beneath::read(objects, indexes, &self.key, beneath)?;
+        let mut row = ExistingRow::read(objects, indexes, &self.key, existing)?;
         let merged = row.merge(Cow::Owned(incoming), rules);
         let bytes = merged.as_deref().unwrap_or(&self.object);
         // A resumed transfer sends many objects that are already stored.
@@ -145,7 +147,7 @@ impl JoinSource for IngestRow {
 }
 
 /// The stored row.
-struct Beneath<'k, 'v> {
+struct ExistingRow<'k, 'v> {
     key: &'k RowKey,
     before: Totals,
     facts: Option<RowFacts>,
@@ -159,7 +161,7 @@ struct Beneath<'k, 'v> {
     partial: bool,
 }
 
-impl<'k, 'v> Beneath<'k, 'v> {
+impl<'k, 'v> ExistingRow<'k, 'v> {
     fn read(
         objects: &Objects<Bytes<'_>>,
         indexes: &'v KeptIndexes,
@@ -200,6 +202,9 @@ impl<'k, 'v> Beneath<'k, 'v> {
                 ..absent
             });
         }
+
+        // The row is unreadable. Start from an empty object, but mark the result as partial, so
+        // that it is not taken for the whole one.
         let size = RowSize::of(Row::decode(key.as_bytes(), value).as_ref(), value);
         Ok(Self {
             before: Totals::UNREADABLE,

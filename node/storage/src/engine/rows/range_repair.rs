@@ -1,8 +1,8 @@
 //! The writer's part in the repair of damage: checks suspect ranges, and ends quarantines.
 //!
-//! Shape: a check removes strays, sums its range and that one's ancestors again, and restores the
-//! entries of its rows in other tables. If the rows do not match the old sum, `ranges` puts them
-//! into quarantine.
+//! Shape: a check removes corrupt keys, sums its range and that one's ancestors again, and restores
+//! the entries of its rows in other tables. If the rows do not match the old sum, `ranges` puts
+//! them into quarantine.
 //! Source: docs/design/repair.md#damaged-ranges.
 
 use bytes::Bytes;
@@ -107,7 +107,7 @@ fn restore_entries(
 
     let mut counts = stored;
     let mut damaged = Vec::new();
-    // A stray at the end of a feed would stay the neighbor of every search.
+    // A corrupt key at the end of a feed would stay the neighbor of every search.
     let mut unlisted = vec![Lsn(u64::MAX)];
     for position in positions {
         snapshot.check_range(partition, position, |found| {
@@ -128,7 +128,7 @@ fn restore_entries(
     }
     unlisted
         .into_iter()
-        .try_for_each(|lsn| feed::remove_stray(tables, &feed::feed_key(partition, lsn)))?;
+        .try_for_each(|lsn| feed::remove_corrupt_key(tables, &feed::feed_key(partition, lsn)))?;
     Ok(damaged)
 }
 

@@ -1,14 +1,24 @@
-//! The table `ranges`: a Merkle tree over the keys of each partition.
+//! The table `ranges`: a Merkle tree over the keys of each partition (Dynamo §4.7).
 //!
-//! Shape: partition (5), level (1), first position -> sealed `Summary`. A row begins a range on
-//! each level up to its *rank*, which comes from a keyed hash. A range of level 1 has the sum of
-//! its rows' digests, and a higher one the `rs_merkle` root of its children. Levels are stored up
-//! to the first that has only one range.
-//! A range that would be too large gets *forced* bounds, which depend on its history. So its
-//! ancestors have their sum as their hash.
+//! Two replicas can compare hashes only if they divide their keys into the same ranges, so the
+//! bounds must follow from the rows alone. As in a skip list, each row has a *rank*, from a keyed
+//! hash, and begins a range on each level up to its rank. Most rows have rank 0.
+//!
+//! A range of level 1 has the sum of its rows' digests, so a write updates it without reading the
+//! other rows. A higher range has the `rs_merkle` root of its children. Levels are stored up to the
+//! first that has only one range.
+//!
+//! A range that would be too large is cut at *forced* bounds. These depend on the replica's
+//! history. So the ancestors of such a range have their sum as their hash, which no bound affects.
+//!
+//! Shape: partition (5), level (1), first position -> sealed `Summary`. A *position* is a row key
+//! without its partition.
 //! Source: docs/design/storage.md#merkle-tree. The bytes are described in docs/formats/rows.md.
-//! Invariants: without forced bounds, equal rows give equal tables. The work on one range is
-//! bounded.
+//! Invariants:
+//! - Without forced bounds, equal rows give equal tables.
+//! - A sum is computed from the rows again only after they were compared with the old sum. Nothing
+//!   else would show that a row was lost.
+//! - The work on one range is bounded.
 
 mod reading;
 mod summary;
@@ -27,9 +37,9 @@ use crate::key::{PARTITION_BYTES, RowKey, encode_partition};
 use crate::row::{Row, RowSize, SealedKind};
 use crate::tree::{Fanout, KeySpan};
 
+use super::corrupt_keys::Search;
 use super::objects::{Objects, ReadPairs};
 use super::row_counts::RowFacts;
-use super::strays::Search;
 pub(super) use summary::{Summary, Totals};
 
 /// One level of one partition's tree.
@@ -47,7 +57,7 @@ pub(super) struct StoredRange {
     pub(super) summary: Option<Summary>,
 }
 
-/// What a search has found, with a key beside the first stray that it has met.
+/// What a search has found, with a key beside the first corrupt key that it has met.
 pub(super) type Searched<T> = (T, Option<Vec<u8>>);
 
 /// The change of one row. Where there is no row, its summary is the default.
@@ -143,14 +153,14 @@ impl Level {
         span: &KeySpan,
     ) -> Result<Searched<Vec<(Bytes, Summary)>>, StoreFailure> {
         let mut found = Vec::new();
-        let stray = Search::ascending(SealedKind::Range, &self.key(&span.from)).run(
+        let corrupt_at = Search::ascending(SealedKind::Range, &self.key(&span.from)).run(
             table,
             |key, sealed| {
                 let range = self.decode(key, sealed).filter(|(from, _)| span.ends_after(from));
                 Ok(range.map(|range| found.push(range)).is_some())
             },
         )?;
-        Ok((found, stray))
+        Ok((found, corrupt_at))
     }
 
     pub(super) fn position(self, key: &[u8]) -> Option<Bytes> {
@@ -187,6 +197,8 @@ impl SplitCost {
                 }
             };
             *totals = totals.minus(change.before).plus(change.after.totals);
+
+            // A split reads the whole range. Count each range once.
             if change.after.rank > 0 && span.from != position || fanout.is_overfull(*totals, 1) {
                 self.bytes += std::mem::take(unread).read_cost();
             }
@@ -221,7 +233,7 @@ impl<'a> RangeRow<'a> {
 }
 
 /// Calls `each` with the stored rows of a span until it returns false. Returns a key beside the
-/// first stray.
+/// first corrupt key.
 pub(super) fn rows_within(
     rows: &impl ReadPairs,
     partition: Partition,

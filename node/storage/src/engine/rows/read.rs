@@ -1,7 +1,7 @@
 //! Reads: rows by key, and pages of rows in order.
 //!
 //! Invariant: data with a wrong checksum is reported as damaged, never as content and never as
-//! missing. Nothing is read from a range in quarantine, and no key is absent beside a stray.
+//! missing. Nothing is read from a range in quarantine, and no key is absent beside a corrupt key.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -17,8 +17,8 @@ use crate::row::{Row, SealedKind};
 use crate::rowset::{LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow};
 
 use super::ahead::RowsLeft;
+use super::corrupt_keys::{Search, out_of_order};
 use super::snapshot::Snapshot;
-use super::strays::{Search, out_of_order};
 
 impl Snapshot {
     /// Reads rows, but leaves out large ones once it has read enough. Checking them takes time, for
@@ -40,11 +40,13 @@ impl Snapshot {
                 {
                     Some(RowRead::Unknown)
                 }
-                None | Some(None) if self.is_beside_stray(&key, value.is_some())? => {
+                // A missing or unreadable row may be the effect of a corrupt key nearby.
+                None | Some(None) if self.is_beside_corrupt_key(&key, value.is_some())? => {
                     Some(RowRead::Unknown)
                 }
                 None => Some(RowRead::Absent),
                 Some(None) => Some(RowRead::Damaged { rest: None }),
+                // Enough was read. The caller will ask for this row again.
                 Some(Some(row))
                     if bytes >= LOADED_BYTES_MAX && row.size.plain > SMALL_ROW_BYTES =>
                 {
@@ -102,7 +104,7 @@ impl Snapshot {
         let end = if request.reverse { bounds.0 } else { bounds.1 };
         let mut ahead = self.read_ahead();
         let mut arena = Arena::default();
-        let stray = Search { kind: SealedKind::Row, start, reverse: request.reverse }.run(
+        let corrupt_at = Search { kind: SealedKind::Row, start, reverse: request.reverse }.run(
             &self.rows,
             |key, value| {
                 if !RangeBounds::<[u8]>::contains(&bounds, key) {
@@ -132,6 +134,7 @@ impl Snapshot {
             },
         )?;
 
+        // Report damage only in the part of the range that this page covers.
         let covered = match page
             .rows
             .last()
@@ -142,7 +145,7 @@ impl Snapshot {
             Some(last) => (bounds.0, last),
             None => bounds,
         };
-        let suspect = stray.or_else(|| self.quarantine_between(covered.0, covered.1));
+        let suspect = corrupt_at.or_else(|| self.quarantine_between(covered.0, covered.1));
         page.suspect = page.suspect.take().or(suspect);
         Ok(())
     }
@@ -166,18 +169,20 @@ impl Snapshot {
         })
     }
 
-    fn is_beside_stray(&self, key: &RowKey, was_found: bool) -> Result<bool, StoreFailure> {
+    /// Returns whether a corrupt key lies at or beside the place of `key`. `was_found` says whether
+    /// a direct lookup has found an entry.
+    fn is_beside_corrupt_key(&self, key: &RowKey, was_found: bool) -> Result<bool, StoreFailure> {
         let mut is_there = false;
-        let stray =
+        let corrupt_at =
             Search::ascending(SealedKind::Row, key.as_bytes()).run(&self.rows, |next, _| {
                 is_there = next == key.as_bytes();
                 Ok(false)
             })?;
         // A search that ends one leaf too early has the key itself as its neighbor.
-        if stray.is_none() && is_there && !was_found {
+        if corrupt_at.is_none() && is_there && !was_found {
             Err(out_of_order())
         } else {
-            Ok(stray.is_some())
+            Ok(corrupt_at.is_some())
         }
     }
 

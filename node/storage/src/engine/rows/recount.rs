@@ -73,19 +73,22 @@ fn count_chunk(
     let mut next = None;
     let mut ahead = tables.ahead.clone();
     let whole = RowsLeft::of_bytes(bounds.bytes_max);
-    let stray = rows_within(&tables.rows, partition, &KeySpan { from, to: None }, |key, value| {
-        if chunk.rows() >= bounds.rows_max as u64 || chunk.plain_bytes >= bounds.bytes_max as u64 {
-            next = Some(key);
-            return Ok(false);
-        }
-        ahead.rows(key.as_bytes(), Unbounded, whole);
-        let facts = RowFacts::of_stored(&tables.objects, &key, value)?;
-        chunk.add(&facts.row_counts);
-        found.entry(keyspace_of(&key)).or_default().add(&facts.row_counts);
-        expiries::restore(&mut tables.expiries, &key, &facts).map(|()| true)
-    })?;
-    if let Some(key) = stray {
-        return tables.remove_strays(&key, None, 1);
+    let corrupt_at =
+        rows_within(&tables.rows, partition, &KeySpan { from, to: None }, |key, value| {
+            if chunk.rows() >= bounds.rows_max as u64
+                || chunk.plain_bytes >= bounds.bytes_max as u64
+            {
+                next = Some(key);
+                return Ok(false);
+            }
+            ahead.rows(key.as_bytes(), Unbounded, whole);
+            let facts = RowFacts::of_stored(&tables.objects, &key, value)?;
+            chunk.add(&facts.row_counts);
+            found.entry(keyspace_of(&key)).or_default().add(&facts.row_counts);
+            expiries::restore(&mut tables.expiries, &key, &facts).map(|()| true)
+        })?;
+    if let Some(key) = corrupt_at {
+        return tables.remove_corrupt_keys(&key, None, 1);
     }
 
     for (keyspace, counts) in found {

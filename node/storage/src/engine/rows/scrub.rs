@@ -1,5 +1,8 @@
 //! One step of the scrub: verifies some adjacent ranges in one snapshot.
 //!
+//! The *scrub* reads all rows in the background, to find damage before a client does, and while
+//! other replicas can still repair it.
+//!
 //! Shape: each row is unpacked and decoded, and must have its entries in the feed, the expiries and
 //! the indexes. Each range is compared with its rows, and each higher range that begins in the step
 //! with its children. The last step compares the partition's counts.
@@ -218,7 +221,7 @@ impl ScrubStep<'_> {
             self.report.counts_wrong.push(partition);
             self.report.suspects.push(Bytes::new());
         }
-        if feed::has_stray(&self.snapshot.feed, &feed::feed_key(partition, Lsn(u64::MAX)))? {
+        if feed::has_corrupt_key(&self.snapshot.feed, &feed::feed_key(partition, Lsn(u64::MAX)))? {
             self.report.first_damage.get_or_insert_with(|| {
                 format!("the feed of {partition:?} ends with a damaged entry")
             });
@@ -237,5 +240,7 @@ impl ScrubStep<'_> {
     }
 }
 
-/// The weight of objects after which a step ends. Guess: a second of a slow disk.
+/// The weight of objects after which a step ends. Guess: a second of a slow disk. Larger steps hold
+/// a snapshot and a reader thread for longer; smaller ones repeat the fixed work of a step more
+/// often.
 const STEP_BYTES: usize = 4 << 20;

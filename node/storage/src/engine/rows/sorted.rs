@@ -13,13 +13,13 @@ use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::row::SealedKind;
 
-use super::strays::{Search, is_stray, out_of_order};
+use super::corrupt_keys::{Search, is_corrupt, out_of_order};
 
 use super::transaction::Bytes;
 
 /// A value to be written under its key.
 pub(super) trait KeyValue {
-    /// The kind of the values, if writing must stop before a key that a stray may hide.
+    /// The kind of the values, if writing must stop before a key that a corrupt key may hide.
     const CHECKED: Option<SealedKind> = None;
 
     fn key(&self) -> &[u8];
@@ -36,15 +36,16 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
 ) -> Result<usize, StoreFailure> {
     let mut done = 0;
     while done < pairs.len() && !is_full() {
+        // If the key exists, replace its value.
         let first = &pairs[done];
-        let beneath = table.get(first.key()).map_err(failed)?;
+        let existing = table.get(first.key()).map_err(failed)?;
         if T::CHECKED
-            .zip(beneath.as_ref())
-            .is_some_and(|(kind, value)| is_stray(kind, first.key(), value.value()))
+            .zip(existing.as_ref())
+            .is_some_and(|(kind, value)| is_corrupt(kind, first.key(), value.value()))
         {
             break;
         }
-        let replaced = beneath.map(|beneath| value(first, Some(beneath.value()))).transpose()?;
+        let replaced = existing.map(|existing| value(first, Some(existing.value()))).transpose()?;
         if let Some(new) = replaced {
             if let Some(new) = new {
                 table.insert(first.key(), &new).map_err(failed)?;

@@ -1,7 +1,11 @@
-//! One sweep of the rows: counts a chunk of a partition whose counts are wrong, removes a chunk of
-//! the rows of dropped keyspaces, removes a chunk of the rows that have ended, collects those with
-//! expired values, purges ended actors in a chunk, builds or removes a chunk of the indexes, and
-//! lists a chunk of the `due_rows`.
+//! One sweep of the rows. It does at most one chunk of each kind of background work:
+//!
+//! - builds or removes indexes;
+//! - counts a partition again whose counts are wrong;
+//! - removes the rows of dropped keyspaces;
+//! - collects the rows with expired values, and removes those whose lifetime has ended;
+//! - purges ended actors (tombstone GC);
+//! - lists the rows that only a proposer may change (`due_rows`).
 //!
 //! Source: docs/design/storage.md#sweeps.
 //! Invariant: a sweep that reports unfinished work has made progress.
@@ -24,13 +28,13 @@ use crate::row::{Row, SealedKind};
 use crate::rowset::{CommittedChunk, IngestRow};
 
 use super::ahead::named_rows;
+use super::corrupt_keys::Search;
 use super::dropping::{Removal, remove_ended, remove_rows};
 use super::flush::{Bounds, RowTables, write_chunk};
 use super::index::IndexTask;
 use super::partition_counts::PartitionCounts;
 use super::row_counts::{self, RowFacts};
 use super::snapshot::Snapshot;
-use super::strays::Search;
 use super::{DROPS, EXPIRIES, RowRules, RowsWriter, expiries, put_state, recount};
 
 /// The findings of one pass over the row counts.
@@ -107,6 +111,8 @@ impl RowsWriter {
             swept.written.add(&self.recount(partition)?);
             swept.is_recounting = true;
         }
+
+        // A dropped keyspace loses its rows first, and then the dictionaries that they needed.
         if !survey.dropped.is_empty() {
             let bounds = self.bounds;
             self.change_rows(|_, tables| {
@@ -117,6 +123,8 @@ impl RowsWriter {
             self.drop_dictionaries(&work.dropped)?;
         }
         self.check_next_dictionary()?;
+
+        // Find what has expired or can be purged, and remove it in one commit.
         if let Some(by) = work.expired_by {
             self.collect_expired(work, by, &mut swept)?;
             self.list_expired(work.doubted_time.map_or(by, |doubted| doubted.max(by)), &mut swept)?;
@@ -130,6 +138,8 @@ impl RowsWriter {
             self.list_held(&mut swept)?;
         }
         swept.expired.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+
+        // The rows have changed, so count them again.
         if swept.written.chunks > 0 {
             throttle(CommittedChunk::of(&swept.written, true));
             survey = self.reader().snapshot().survey(work)?;
@@ -261,6 +271,8 @@ impl RowsWriter {
                 .flatten();
             let value = value.as_ref().map_or(&[][..], AccessGuard::value);
             let row = key.as_ref().and_then(|key| Row::decode(key.as_bytes(), value));
+
+            // Leave rows that were written during this lap to the next one.
             if row.as_ref().zip(newest).is_some_and(|(row, newest)| row.lsn > newest) {
                 continue;
             }
@@ -271,6 +283,8 @@ impl RowsWriter {
                     .and_then(|object| DueRow::of(key, &row, &object, at)),
                 None => None,
             };
+
+            // The entry is stale: its row is gone, unreadable, or due at another time.
             let Some((key, due)) = key.zip(due) else {
                 bytes += row.map_or(0, |row| row.size.plain);
                 stale.push(entry);
@@ -297,6 +311,7 @@ impl RowsWriter {
         self.remove_stale(&stale, swept)
     }
 
+    /// Removes entries from the expiries that no longer match their rows.
     pub(super) fn remove_stale(
         &mut self,
         stale: &[Vec<u8>],
@@ -316,6 +331,7 @@ impl RowsWriter {
 }
 
 impl Snapshot {
+    /// Reads the row counts and the headers of the indexes, to find out what work there is.
     fn survey(&self, work: &Sweep) -> Result<Survey, StoreFailure> {
         let mut survey = Survey::default();
         let mut indexed = BTreeMap::new();
@@ -391,5 +407,6 @@ fn prefixes_of(
 }
 
 /// While space is scarce, a row that is due again must lose this many times the length of its key.
-/// Guess: values of 1 KB under usual keys do.
+/// Guess: values of 1 KB under usual keys do. A larger value frees fewer expired values on a full
+/// disk; with a smaller one, a rewrite can take more space than it frees.
 const FREED_KEYS_MIN: usize = 16;

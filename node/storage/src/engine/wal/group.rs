@@ -1,14 +1,30 @@
 //! Groups: the write-ahead log records of one sync (group commit).
 //!
-//! Shape: whole blocks. Checksum (16), magic (4), length of the whole group (4), epoch of the
-//! segment (8), record count (4), bytes of records (4), lsn of the first record (8), of the last
-//! one (8), of the last one before the group (8); then the records, and zeros up to the end of the
-//! block. Record = lsn (8), flags (1; bit 0: heals), row key length (4), delta length (4), row key,
-//! delta. Integers are big-endian. A closing group has no records, and its three lsns are equal.
-//! Invariants: the checksum (first 16 bytes of blake3) covers the store's id, the group's offset in
-//! its file, and every byte after the checksum, including padding. So a group is valid only where
-//! it was written, and every flipped bit is detected. A length or count is used only after checking
-//! that it fits the data.
+//! A sync takes about as long for many records as for one. So all records that have arrived during
+//! the previous sync are written together. A group is padded to whole blocks, so the next write
+//! never touches a block with acknowledged records. Integers are big-endian.
+//!
+//! ```text
+//! group                                      record
+//!    16  checksum                               8  lsn
+//!     4  magic                                  1  flags; bit 0: repairs a damaged row
+//!     4  length of the whole group              4  length of the row key
+//!     8  epoch of the segment                   4  length of the delta
+//!     4  number of records                         row key
+//!     4  bytes of records                          delta
+//!     8  lsn of the first record
+//!     8  lsn of the last record
+//!     8  last lsn before the group
+//!        records, then zeros
+//! ```
+//!
+//! A *closing group* has no records, and its three lsns are equal (see `Wal::seal`).
+//!
+//! Invariants:
+//! - The checksum (the first 16 bytes of BLAKE3) covers the store's id, the group's offset in its
+//!   file, and every byte after the checksum, including padding. So a group is valid only where it
+//!   was written, and every flipped bit is detected.
+//! - A length or count is used only after checking that it fits the data.
 
 use bytes::Bytes;
 use shoal_protocol::id::Lsn;
@@ -44,6 +60,7 @@ pub(super) struct Group<'a> {
 impl<'a> Group<'a> {
     /// Reads the group at `offset` of a file's content; `None` if there is no valid group.
     pub(super) fn read(bytes: &'a [u8], store_id: u64, offset: usize) -> Option<Self> {
+        // The length is not verified yet, but it says which bytes the checksum covers.
         let rest = bytes.get(offset..)?;
         let mut fields = Fields(rest.get(..HEAD_BYTES)?);
         let sum = fields.take::<CHECKSUM_BYTES>()?;
@@ -56,6 +73,7 @@ impl<'a> Group<'a> {
         if sum != checksum(store_id, offset as u64, &whole[CHECKSUM_BYTES..]) {
             return None;
         }
+
         let records_count = u32::from_be_bytes(fields.take()?);
         let body = whole[HEAD_BYTES..].get(..fields.length()?)?;
         let first = fields.lsn()?;
@@ -77,6 +95,8 @@ impl<'a> Group<'a> {
             previous = record.lsn;
             records.push(record);
         }
+
+        // The records must fill the body, and agree with the lsns in the head of the group.
         let first = records.first().map_or(self.previous, |record| record.lsn);
         (body.0.is_empty() && first == self.first && previous == self.last).then_some(records)
     }
@@ -93,7 +113,9 @@ pub(super) fn fitting(records: &[WalRecord], capacity: u64) -> usize {
     let mut count = 0;
     for record in records {
         bytes += record_bytes(record);
-        if whole_blocks(bytes) as u64 > capacity || (count > 0 && bytes > GROUP_BYTES_MAX) {
+        // A record cannot be split, so the first one may exceed the limit of a group.
+        let is_too_large = count > 0 && bytes > GROUP_BYTES_MAX;
+        if whole_blocks(bytes) as u64 > capacity || is_too_large {
             break;
         }
         count += 1;
@@ -127,6 +149,7 @@ pub(super) fn write(out: &mut [u8], place: Place, previous: Lsn, records: &[WalR
         writer.put(&record.delta);
     }
 
+    // The buffer is reused, so the padding must be cleared before the checksum covers it.
     let end = writer.at;
     out[end..].fill(0);
     let (sum, rest) = out.split_at_mut(CHECKSUM_BYTES);

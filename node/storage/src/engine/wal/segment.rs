@@ -1,13 +1,29 @@
 //! Segments: the files of the write-ahead log, with their names and headers.
 //!
-//! Shape: files `wal-000001` and so on, of equal length, filled with zeros when created. The first
-//! block is the header: checksum (16: blake3 over the rest of the block), magic (8), version (4),
-//! store id (8), epoch (8), length of the file (8), lowest lsn that the segment may contain (8),
-//! last lsn before it (8), zeros. Integers are big-endian. Groups follow.
-//! Invariants: the non-zero part of a header is in the first 512 bytes, which disks write
-//! atomically, so a crash leaves either the old header or the new one. A file gets its name only
-//! after it was filled with zeros and synced. A header is synced before the first group of its
-//! epoch is written. Each use of a file gets a higher epoch than all uses before, in any file.
+//! The files are named `wal-000001` and so on. They are filled with zeros when they are created, so
+//! that a later sync writes only data, and no metadata of the filesystem. The first block is the
+//! header, and groups follow. Integers are big-endian.
+//!
+//! ```text
+//! bytes  field
+//!    16  checksum: BLAKE3 of the rest of the block
+//!     8  magic
+//!     4  version
+//!     8  store id
+//!     8  epoch
+//!     8  length of the file
+//!     8  lowest lsn that the segment may contain
+//!     8  last lsn before the segment
+//! ```
+//!
+//! Invariants:
+//! - The fields of a header lie in the first 512 bytes, which disks write atomically. So a crash
+//!   leaves either the old header or the new one.
+//! - A file gets its name only after it was filled and synced. So a short file is damage, and never
+//!   the result of a crash.
+//! - A header is synced before the first group of its epoch is written.
+//! - Each use of a file gets a higher epoch than all earlier uses of any file. So the epochs give
+//!   the order of the segments.
 
 use std::io;
 
@@ -30,6 +46,21 @@ pub(super) struct Segment {
     pub(super) records: Option<(Lsn, Lsn)>,
 }
 
+impl Segment {
+    /// Notes that a group with the records `first..=last` follows the earlier ones.
+    pub(super) fn note_records(&mut self, first: Lsn, last: Lsn) {
+        let first = self.records.map_or(first, |(earlier, _)| earlier);
+        self.records = Some((first, last));
+    }
+
+    /// Returns whether the rows have all records of the segment, if they have those up to
+    /// `replay_from`.
+    pub(super) fn is_flushed(&self, replay_from: Lsn) -> bool {
+        self.records.is_none_or(|(_, last)| last <= replay_from)
+    }
+}
+
+/// The first block of a segment, which is written again for each use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     pub(super) store_id: u64,
@@ -69,18 +100,19 @@ impl SegmentHeader {
         {
             return Ok(None);
         }
+
+        // The checksum is right, so any surprise from here on is not damage.
         let (version, rest) = rest[MAGIC.len()..].split_at(4);
         if version != VERSION.to_be_bytes() {
             return Err(Foreign::Version);
         }
         let (numbers, _) = rest.as_chunks::<8>();
-        let number = |index: usize| u64::from_be_bytes(numbers[index]);
-        if number(0) != store_id {
+        let [owner, epoch, bytes, first, previous] =
+            std::array::from_fn(|index| u64::from_be_bytes(numbers[index]));
+        if owner != store_id {
             return Err(Foreign::Store);
         }
-        let first = Lsn(number(3));
-        let previous = Lsn(number(4));
-        Ok(Some(Self { store_id, epoch: number(1), bytes: number(2), first, previous }))
+        Ok(Some(Self { store_id, epoch, bytes, first: Lsn(first), previous: Lsn(previous) }))
     }
 }
 
@@ -106,6 +138,7 @@ pub(super) fn files<D: Disk>(disk: &D) -> Result<Vec<(u64, String)>, StoreFailur
 pub(super) struct Unfinished<F> {
     file: F,
     pub(super) bytes: u64,
+    /// The offset up to which zeros were written.
     filled: u64,
 }
 
@@ -116,7 +149,7 @@ impl<F: StorageBackend> Unfinished<F> {
         let file = disk.open_wal(NEW_FILE)?;
         let unfinished = Self { file, bytes, filled: 0 };
         let sized = unfinished.file.set_len(bytes);
-        unfinished.kept(disk, sized)?;
+        unfinished.remove_on_error(disk, sized)?;
         Ok(unfinished)
     }
 
@@ -127,7 +160,7 @@ impl<F: StorageBackend> Unfinished<F> {
         through: u64,
     ) -> Result<bool, StoreFailure> {
         let filled = self.write_zeros(through.min(self.bytes));
-        self.kept(disk, filled)?;
+        self.remove_on_error(disk, filled)?;
         Ok(self.filled == self.bytes)
     }
 
@@ -138,7 +171,7 @@ impl<F: StorageBackend> Unfinished<F> {
         number: u64,
     ) -> Result<Segment, StoreFailure> {
         let synced = self.write_zeros(self.bytes).and_then(|()| self.file.sync_data());
-        self.kept(disk, synced)?;
+        self.remove_on_error(disk, synced)?;
         let name = format!("{PREFIX}{number:06}");
         disk.rename(NEW_FILE, &name)?;
         Ok(Segment { name, bytes: self.bytes, epoch: 0, records: None })
@@ -157,8 +190,12 @@ impl<F: StorageBackend> Unfinished<F> {
     }
 
     /// Removes the file after an error, because the disk may be full.
-    fn kept<D: Disk>(&self, disk: &D, worked: io::Result<()>) -> Result<(), StoreFailure> {
-        worked.map_err(|error| {
+    fn remove_on_error<D: Disk>(
+        &self,
+        disk: &D,
+        result: io::Result<()>,
+    ) -> Result<(), StoreFailure> {
+        result.map_err(|error| {
             let _ = disk.remove(NEW_FILE);
             error.into()
         })
@@ -173,6 +210,7 @@ pub(super) fn clear_unfinished<D: Disk>(disk: &D) -> Result<(), StoreFailure> {
     Ok(())
 }
 
+/// Returns the number in a segment's file name; `None` for any other file.
 fn number_of(name: &str) -> Option<u64> {
     let digits = name.strip_prefix(PREFIX)?;
     (digits.len() >= 6 && digits.bytes().all(|byte| byte.is_ascii_digit()))

@@ -29,7 +29,7 @@ use super::{RowsFile, RowsFiles, Run, ordinal};
 pub(super) struct Compactor {
     /// How many copies in a row have run out of free space. Each doubles the space that the next
     /// one needs.
-    cramped_count: u32,
+    out_of_space_count: u32,
     /// How many copies in a row were given up, for any reason.
     given_up_count: u32,
     /// The sweeps that must pass before the next copy.
@@ -54,7 +54,7 @@ impl RowsFiles {
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<(), StoreFailure> {
         self.compactor.backoff_count = self.compactor.backoff_count.saturating_sub(1);
-        let has_given_up = self.end_cramped_copy()?;
+        let has_given_up = self.abort_copy_if_out_of_space()?;
         if work.free_space < DiskSpace::None {
             swept.is_unfinished |= self.remove_empty()?;
             self.balance_caches()?;
@@ -105,7 +105,7 @@ impl RowsFiles {
         index: usize,
         work: impl FnOnce(&RowsWriter) -> Result<T, StoreFailure>,
     ) -> Result<T, StoreFailure> {
-        self.reader.blaming(self.files[index].number, || work(&self.files[index].writer))
+        self.reader.tracking_damage(self.files[index].number, || work(&self.files[index].writer))
     }
 
     fn copied(&self) -> Option<usize> {
@@ -128,10 +128,13 @@ impl RowsFiles {
             let is_large = file_bytes.min(2 * usage.bytes) > options.file_bytes_max;
             let part_bytes_min = options.file_bytes_max / PART_DIVISOR;
             let middle = if is_large {
-                self.reader.blaming(file.number, || file.middle(part_bytes_min))?
+                self.reader.tracking_damage(file.number, || file.middle(part_bytes_min))?
             } else {
                 None
             };
+
+            // A copy is worthwhile if a quarter of the entries has gone, or if much of the file is
+            // free pages.
             let has_shrunk =
                 gone_bytes(usage) >= (usage.peak_bytes / 4).max(options.compaction_bytes_min);
             let is_bloated =
@@ -141,7 +144,7 @@ impl RowsFiles {
             if is_due
                 && self
                     .directory
-                    .has_free_space((usage.bytes / 2 * 3) << self.compactor.cramped_count)
+                    .has_free_space((usage.bytes / 2 * 3) << self.compactor.out_of_space_count)
             {
                 let runs =
                     middle.map_or_else(|| vec![run.clone()], |at| vec![run.start..at, at..run.end]);
@@ -192,7 +195,7 @@ impl RowsFiles {
             }
             throttle(CommittedChunk::of(&chunk, false));
             let is_enough = written.rows_bytes >= 2 * growth || written.chunks >= STEP_CHUNKS_MAX;
-            if is_enough || self.copied().is_none() || self.is_cramped(index) {
+            if is_enough || self.copied().is_none() || self.is_out_of_space(index) {
                 return Ok(written);
             }
         }
@@ -205,11 +208,14 @@ impl RowsFiles {
         let cache_bytes = self.cache_share(index, copies.len());
         let old = &self.files[index];
         let first = if is_split { self.next_number } else { old.number };
+
+        // A single copy takes the old file's name, so its rename is the commit point. The parts of
+        // a split get new names, and count once the meta file lists them.
         let mut new = Vec::new();
         for ((name, copy), number) in COPY_FILES.into_iter().zip(copies).zip(first..) {
             let run = copy.run.clone();
             let file_bytes = self.directory.allocated_bytes(name)?;
-            self.reader.blaming(old.number, || {
+            self.reader.tracking_damage(old.number, || {
                 copy.finish(&old.writer, number, file_bytes)?.close().map_err(failed)
             })?;
             self.directory.rename(name, &file_name(number))?;
@@ -241,15 +247,16 @@ impl RowsFiles {
 
     /// Gives up a copy before its next chunk takes the reserve, because that would stop all
     /// writers. Returns whether it did.
-    fn end_cramped_copy(&mut self) -> Result<bool, StoreFailure> {
-        let Some(index) = self.copied().filter(|index| self.is_cramped(*index)) else {
+    fn abort_copy_if_out_of_space(&mut self) -> Result<bool, StoreFailure> {
+        let Some(index) = self.copied().filter(|index| self.is_out_of_space(*index)) else {
             return Ok(false);
         };
         tracing::warn!(
             file = self.files[index].name(),
             "compaction aborted: too little disk space; free some space"
         );
-        self.compactor.cramped_count = (self.compactor.cramped_count + 1).min(CRAMPED_COUNT_MAX);
+        self.compactor.out_of_space_count =
+            (self.compactor.out_of_space_count + 1).min(OUT_OF_SPACE_COUNT_MAX);
         self.files[index].writer.copies.get_mut().clear();
         self.remove_copies().map(|()| true)
     }
@@ -263,7 +270,8 @@ impl RowsFiles {
         COPY_FILES.iter().try_for_each(|name| self.directory.remove(name)).map_err(as_failure)
     }
 
-    fn is_cramped(&self, index: usize) -> bool {
+    /// Returns whether the next chunk of a copy could take space from the disk's reserve.
+    fn is_out_of_space(&self, index: usize) -> bool {
         let writer = &self.files[index].writer;
         !self.directory.has_free_space(2 * writer.usage().bytes.min(writer.bounds.bytes_max as u64))
     }
@@ -271,10 +279,10 @@ impl RowsFiles {
     /// Removes one file without rows, and gives its partitions to a neighbour. Returns whether
     /// there was one.
     fn remove_empty(&mut self) -> Result<bool, StoreFailure> {
-        for (heir, empty) in
+        for (receiver, empty) in
             (1..self.files.len()).flat_map(|index| [(index - 1, index), (index, index - 1)])
         {
-            if self.copied().is_some_and(|index| index == heir || index == empty)
+            if self.copied().is_some_and(|index| index == receiver || index == empty)
                 || !self.in_file(empty, RowsWriter::is_empty)?
             {
                 continue;
@@ -282,7 +290,9 @@ impl RowsFiles {
             self.change(empty, |writer| writer.change_rows(|_, tables| feed::reset_all(tables)))?;
             let name = self.files[empty].name();
             let number = self.files[empty].number;
-            self.in_file(empty, |from| self.in_file(heir, |writer| writer.absorb(from, number)))?;
+            self.in_file(empty, |from| {
+                self.in_file(receiver, |writer| writer.absorb(from, number))
+            })?;
             let _closed_last = self.take_absorbed();
             self.show()?;
             self.list()?;
@@ -342,6 +352,6 @@ const CHURN_BYTES: u64 = 3 * 4096;
 /// Most chunks that one sweep copies.
 const STEP_CHUNKS_MAX: u64 = 16;
 /// No copy takes more than six times its entries: pages can be half empty, and redb doubles a file.
-const CRAMPED_COUNT_MAX: u32 = 2;
+const OUT_OF_SPACE_COUNT_MAX: u32 = 2;
 /// Most sweeps between two copies that fail: about an hour under writes.
 const BACKOFF_COUNT_MAX: u32 = 4_096;

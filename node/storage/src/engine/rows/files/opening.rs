@@ -48,6 +48,9 @@ impl RowsFiles {
             if !exists(disk, &name)? {
                 return Err(damaged(&name, "the file is missing"));
             }
+
+            // After an I/O error the page cache may show data that the disk lacks. A synced copy
+            // makes the two agree.
             let doubt = doubts.of(&name).unwrap_or_default().max(least);
             if doubt == Doubt::Disk {
                 rewrite(disk, &name, COPY_FILE)?;
@@ -131,14 +134,14 @@ impl RowsFiles {
     /// Takes out the file that a neighbour has absorbed, if any, and gives its run to that
     /// neighbour.
     pub(super) fn take_absorbed(&mut self) -> Option<RowsFile> {
-        let (heir, empty) = (1..self.files.len())
+        let (receiver, empty) = (1..self.files.len())
             .flat_map(|index| [(index - 1, index), (index, index - 1)])
-            .find(|(heir, empty)| {
-                self.files[*heir].writer.usage().absorbed == Some(self.files[*empty].number)
+            .find(|(receiver, empty)| {
+                self.files[*receiver].writer.usage().absorbed == Some(self.files[*empty].number)
             })?;
-        let run = self.files[heir.min(empty)].writer.run.start
-            ..self.files[heir.max(empty)].writer.run.end;
-        self.files[heir].writer.run = run;
+        let run = self.files[receiver.min(empty)].writer.run.start
+            ..self.files[receiver.max(empty)].writer.run.end;
+        self.files[receiver].writer.run = run;
         Some(self.files.remove(empty))
     }
 
@@ -180,6 +183,8 @@ impl RowsFiles {
             let at = self.at();
             let number = file.number;
             let run = file.writer.run.clone();
+
+            // redb allows a file to be open only once. Readers wait for the lock meanwhile.
             shown.hide();
             self.files.remove(index).writer.close()?;
             self.files.insert(

@@ -55,7 +55,7 @@ impl FilesReader {
         work: impl FnOnce(&Arc<Snapshot>) -> Result<T, StoreFailure>,
     ) -> Result<T, StoreFailure> {
         let file = self.file(ordinal(&encode_partition(partition)))?;
-        self.blaming(file.number, || work(&file.rows))
+        self.tracking_damage(file.number, || work(&file.rows))
     }
 
     /// Reads rows, with one completion for each of their files.
@@ -71,7 +71,7 @@ impl FilesReader {
             // tells whether they are cold.
             if !is_fetched && keys.iter().any(|key| ordinal(key.as_bytes()) >= file.end) {
                 let first = keys.iter().find(|key| ordinal(key.as_bytes()) < file.end);
-                self.blaming(file.number, || {
+                self.tracking_damage(file.number, || {
                     first.map(|key| file.rows.fetch_row(key, &0.into())).transpose()
                 })?;
                 is_fetched = read_ahead::is_offered();
@@ -82,9 +82,11 @@ impl FilesReader {
                     });
                 }
             }
+
+            // Read the keys of this file, and leave the others for the next round.
             let later = keys.extract_if(.., |key| ordinal(key.as_bytes()) >= file.end).collect();
             let own = std::mem::replace(&mut keys, later);
-            done.push(self.blaming(file.number, || file.rows.load(own))?);
+            done.push(self.tracking_damage(file.number, || file.rows.load(own))?);
         }
         Ok(())
     }
@@ -98,7 +100,7 @@ impl FilesReader {
             Bound::Included(from) | Bound::Excluded(from) => ordinal(from),
             Bound::Unbounded => 0,
         })?;
-        self.blaming(file.number, || file.rows.scan(request))
+        self.tracking_damage(file.number, || file.rows.scan(request))
     }
 
     /// Searches an index in each partition of a request, until one fails.
@@ -120,7 +122,7 @@ impl FilesReader {
     pub(in crate::engine) fn sizes(&self) -> Result<BTreeMap<Partition, Amount>, StoreFailure> {
         let mut sizes = BTreeMap::new();
         for file in self.snapshots()?.0.iter() {
-            sizes.extend(self.blaming(file.number, || file.rows.sizes())?);
+            sizes.extend(self.tracking_damage(file.number, || file.rows.sizes())?);
         }
         Ok(sizes)
     }
@@ -143,7 +145,7 @@ impl FilesReader {
 
     /// Runs `work` on a file. If it meets damage, the pages of that file are checked at the next
     /// opening.
-    pub(super) fn blaming<T>(
+    pub(super) fn tracking_damage<T>(
         &self,
         number: u64,
         work: impl FnOnce() -> Result<T, StoreFailure>,

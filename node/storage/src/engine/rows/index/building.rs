@@ -16,10 +16,10 @@ use crate::effect::{DiskSpace, StoreFailure};
 use crate::engine::failed;
 use crate::engine::rows::RowsWriter;
 use crate::engine::rows::ahead::RowsLeft;
+use crate::engine::rows::corrupt_keys::Search;
 use crate::engine::rows::flush::{Bounds, RowTables};
 use crate::engine::rows::ranges::rows_within;
 use crate::engine::rows::snapshot::Snapshot;
-use crate::engine::rows::strays::Search;
 use crate::index::entry::{Section, entries_of};
 use crate::index::{IndexSpecs, IndexStats, Indexes, ids};
 use crate::key::{Extent, push_escaped, successor};
@@ -32,7 +32,7 @@ use crate::tree::KeySpan;
 use super::{EntryChanges, SectionHeader, Sections, may_have_rows, wanted_sections};
 
 pub(in crate::engine::rows) enum IndexTask {
-    /// Remove the stray beside this key.
+    /// Remove the corrupt key beside this key.
     Repair(Vec<u8>),
     Clear(Section),
     Build(Section, IndexSpec),
@@ -47,10 +47,12 @@ impl Snapshot {
         counts: &BTreeMap<Extent, u64>,
         stats: &mut RowStats,
     ) -> Result<Vec<IndexTask>, StoreFailure> {
-        let Sections { headers, stray } = Sections::read(&self.indexes, &[])?;
+        let Sections { headers, corrupt_at } = Sections::read(&self.indexes, &[])?;
         stats.indexes = ids(wanted).into_iter().map(|id| (id, IndexStats::default())).collect();
 
         let mut tasks = Vec::new();
+
+        // Clear the sections that have no header, no wanted index, or no rows.
         for (section, header) in &headers {
             let is_kept = header.is_some()
                 && stats.indexes.contains_key(&(section.keyspace, section.index))
@@ -58,6 +60,8 @@ impl Snapshot {
                     || may_have_rows(&self.rows, section.extent())?);
             tasks.extend((!is_kept).then_some(IndexTask::Clear(*section)));
         }
+
+        // Build the wanted sections that are missing or unfinished.
         for (&extent, &rows_count) in counts {
             for (section, spec) in wanted_sections(wanted, extent) {
                 let header = headers.get(&section).and_then(Option::as_ref);
@@ -73,7 +77,8 @@ impl Snapshot {
             }
         }
 
-        let tasks = stray.map_or(tasks, |key| vec![IndexTask::Repair(key)]);
+        // Damage comes first, because it may have hidden a section from this survey.
+        let tasks = corrupt_at.map_or(tasks, |key| vec![IndexTask::Repair(key)]);
         stats.entries_count += SECTION_COST * headers.len();
         stats.has_index_work = !tasks.is_empty();
         Ok(tasks)
@@ -104,7 +109,7 @@ impl RowsWriter {
         self.change_rows(|_, tables| {
             tasks.iter().try_for_each(|task| match task {
                 _ if chunk.is_full() => Ok(()),
-                IndexTask::Repair(key) => tables.remove_index_stray(key),
+                IndexTask::Repair(key) => tables.remove_corrupt_entry(key),
                 IndexTask::Clear(section) => chunk.clear(tables, *section),
                 IndexTask::Build(section, spec) => chunk.build(tables, *section, spec),
             })
@@ -137,7 +142,7 @@ impl IndexChunk {
     fn clear(&mut self, tables: &mut RowTables<'_>, section: Section) -> Result<(), StoreFailure> {
         let prefix = section.prefix();
         let mut last = prefix.to_vec();
-        let stray =
+        let corrupt_at =
             Search::ascending(SealedKind::Index, &prefix).run(&tables.indexes, |key, _| {
                 let goes_on = key.starts_with(&prefix) && !self.is_full();
                 if goes_on {
@@ -147,10 +152,10 @@ impl IndexChunk {
                 }
                 Ok(goes_on)
             })?;
-        if let Some(key) = stray {
+        if let Some(key) = corrupt_at {
             // The remaining tasks may be outdated now.
             self.count = self.bounds.rows_max;
-            return tables.remove_index_stray(&key);
+            return tables.remove_corrupt_entry(&key);
         }
         tables.indexes.retain_in::<&[u8], _>(&prefix[..]..=&last[..], |_, _| false).map_err(failed)
     }
@@ -175,7 +180,7 @@ impl IndexChunk {
         let mut changes = EntryChanges::default();
         let span = KeySpan { from, to: successor(first).map(Bytes::from) };
         let mut ahead = tables.ahead.clone();
-        let stray = rows_within(&tables.rows, section.partition, &span, |key, value| {
+        let corrupt_at = rows_within(&tables.rows, section.partition, &span, |key, value| {
             if self.is_full() {
                 header.next = Some(Bytes::copy_from_slice(key.position()));
                 return Ok(false);
@@ -196,8 +201,8 @@ impl IndexChunk {
             header.rows_count += 1;
             Ok(true)
         })?;
-        if let Some(key) = stray {
-            return tables.remove_strays(&key, None, 1);
+        if let Some(key) = corrupt_at {
+            return tables.remove_corrupt_keys(&key, None, 1);
         }
 
         self.count += 1;
@@ -207,5 +212,7 @@ impl IndexChunk {
     }
 }
 
-/// Finding a section takes as long as reading so many row counts. Guess.
+/// Finding a section takes as long as reading so many row counts. Guess. The pause between sweeps
+/// grows with this work, so a larger value makes sweeps rarer, and a smaller one lets them take
+/// more of the thread's time.
 const SECTION_COST: usize = 8;

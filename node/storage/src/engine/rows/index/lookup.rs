@@ -2,7 +2,8 @@
 //!
 //! Shape: a search ends at the entry after those that it wants. Ranges in the *gap* before that
 //! entry need no search.
-//! Invariant: a page is returned only from a built section, without a stray in or beside its range.
+//! Invariant: a page is returned only from a built section, without a corrupt key in or beside its
+//! range.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -13,8 +14,8 @@ use shoal_protocol::object::Object;
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
+use crate::engine::rows::corrupt_keys::{Search, is_corrupt};
 use crate::engine::rows::snapshot::Snapshot;
-use crate::engine::rows::strays::{Search, is_stray};
 use crate::index::entry::{self, EntryRange, Section, entries_of};
 use crate::index::first::FirstEntries;
 use crate::index::{Indexes, LookupError, LookupRequest};
@@ -43,8 +44,8 @@ impl Snapshot {
         };
         if !is_built && !StorageRule::IndexesAreBuilt.is_broken() {
             // A damaged header must not wait for the next sweep.
-            let stray = Sections::read(&self.indexes, &request.section.prefix())?.stray;
-            return Ok(Err(stray.map_or(LookupError::Unbuilt, LookupError::Stray)));
+            let corrupt_at = Sections::read(&self.indexes, &request.section.prefix())?.corrupt_at;
+            return Ok(Err(corrupt_at.map_or(LookupError::Unbuilt, LookupError::CorruptKey)));
         }
         if self.quarantines.contains_key(&extent.partition) {
             let start = extent.prefix();
@@ -70,20 +71,21 @@ impl Snapshot {
                 })?;
             Ok(first.filter(|_| suspect.is_none()))
         })?;
-        if let Some(stray) = suspect {
-            return Ok(Err(LookupError::Stray(stray)));
+        if let Some(corrupt_at) = suspect {
+            return Ok(Err(LookupError::CorruptKey(corrupt_at)));
         }
 
-        // The wild rows come first, because their entries would follow the header.
+        // Search for the wild rows (see `index.rs`) first. Their entries would follow the header,
+        // so the gap behind it mostly shows that there are none.
         for (ranges, page) in request.searches.iter_mut().rev() {
             for range in ranges.iter() {
                 let is_needless = gap.contains(&range.from)
                     && (range.to <= gap.end || page.ends_below(range, &gap.end));
                 if !is_needless
                     && page.needs(range)
-                    && let Some(stray) = self.search_entries(range, page, &mut gap)?
+                    && let Some(corrupt_at) = self.search_entries(range, page, &mut gap)?
                 {
-                    return Ok(Err(LookupError::Stray(stray)));
+                    return Ok(Err(LookupError::CorruptKey(corrupt_at)));
                 }
             }
         }
@@ -98,7 +100,7 @@ impl Snapshot {
         let prefix = section.prefix();
         let mut header = None;
         let mut gap = EntryGap::default();
-        let stray =
+        let corrupt_at =
             Search::ascending(SealedKind::Index, &prefix).run(&self.indexes, |key, sealed| {
                 let is_header = key == prefix.as_slice();
                 if is_header {
@@ -108,11 +110,11 @@ impl Snapshot {
                 }
                 Ok(is_header)
             })?;
-        Ok((header, if stray.is_none() { gap } else { EntryGap::default() }))
+        Ok((header, if corrupt_at.is_none() { gap } else { EntryGap::default() }))
     }
 
     /// Offers the entries of a range to a page, and notes the gap behind it. Returns a key beside a
-    /// stray, which voids that gap.
+    /// corrupt key, which voids that gap.
     fn search_entries(
         &self,
         range: &EntryRange,
@@ -148,7 +150,7 @@ impl<'a> IndexScrub<'a> {
         snapshot: &'a Snapshot,
         partition: Partition,
     ) -> Result<Self, StoreFailure> {
-        let Sections { headers, stray } =
+        let Sections { headers, corrupt_at } =
             Sections::read(&snapshot.indexes, &encode_partition(partition))?;
         let mut built = Indexes::new();
         for (section, header) in headers {
@@ -161,7 +163,7 @@ impl<'a> IndexScrub<'a> {
             snapshot,
             built,
             expected: Vec::new(),
-            lost: stray.into_iter().map(|key| (None, key)).collect(),
+            lost: corrupt_at.into_iter().map(|key| (None, key)).collect(),
         })
     }
 
@@ -201,7 +203,7 @@ impl<'a> IndexScrub<'a> {
         for (at, entry) in expected.iter().enumerate() {
             ahead.entries(&expected[at..]);
             let sealed = self.snapshot.indexes.get(entry.as_slice()).map_err(failed)?;
-            if sealed.is_none_or(|sealed| is_stray(SealedKind::Index, entry, sealed.value())) {
+            if sealed.is_none_or(|sealed| is_corrupt(SealedKind::Index, entry, sealed.value())) {
                 self.lost.insert(Section::of(entry), entry.clone());
             }
         }

@@ -115,17 +115,17 @@ impl Snapshot {
         position: &[u8],
         mut each: impl FnMut(RangeRow<'_>) -> Result<(), StoreFailure>,
     ) -> Result<CheckedRange, StoreFailure> {
-        let (stored, stray_range) = Level::lowest(partition).find(&self.ranges, position)?;
+        let (stored, corrupt_range) = Level::lowest(partition).find(&self.ranges, position)?;
         let mut found = Totals::default();
         let mut is_unreadable = false;
-        let stray_row = rows_within(&self.rows, partition, &stored.span, |key, value| {
+        let corrupt_row = rows_within(&self.rows, partition, &stored.span, |key, value| {
             let row = RangeRow::read(&self.objects, key, value)?;
             found = found.plus(row.totals);
             is_unreadable |= row.content.is_none();
             each(row)?;
             Ok(!Fanout::default().is_overfull(found, CHECKED_RANGES_MAX))
         })?;
-        let is_wrong = stray_range.or(stray_row).is_some()
+        let is_wrong = corrupt_range.or(corrupt_row).is_some()
             || stored.summary.is_none() && stored.span.to.is_some()
             || !stored.totals().accounts_for(found, is_unreadable);
         Ok(CheckedRange { span: stored.span, found, is_wrong })
@@ -138,8 +138,8 @@ impl Snapshot {
         level: Level,
         position: &[u8],
     ) -> Result<(StoredRange, bool), StoreFailure> {
-        let (stored, stray) = level.find(&self.ranges, position)?;
-        let mut is_intact = stray.is_none();
+        let (stored, corrupt_at) = level.find(&self.ranges, position)?;
+        let mut is_intact = corrupt_at.is_none();
         if stored.summary.is_none() {
             // Only a partition without rows has no range.
             rows_within(&self.rows, level.partition, &KeySpan::ALL, |_, _| {
@@ -150,6 +150,8 @@ impl Snapshot {
         Ok((stored, is_intact))
     }
 
+    /// Returns a range as other replicas see it. A damaged one has no hash, so it differs from
+    /// every other, and anti-entropy looks into it.
     fn shown(&self, partition: Partition, stored: StoredRange, is_intact: bool) -> TreeRange {
         let summary = stored.summary.unwrap_or_default();
         let is_sound = is_intact
@@ -159,6 +161,7 @@ impl Snapshot {
         TreeRange { span: stored.span, hash: is_sound.then(|| summary.hash()), rows_count, bytes }
     }
 
+    /// Returns whether a part of the span is in quarantine.
     fn equals_nothing(&self, partition: Partition, span: &KeySpan) -> bool {
         self.quarantined(partition).any(|lost| lost.overlaps(span))
             && !StorageRule::QuarantineEqualsNothing.is_broken()

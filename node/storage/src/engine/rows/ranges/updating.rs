@@ -16,8 +16,8 @@ use shoal_protocol::id::Partition;
 use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::engine::rows::ahead::RowsLeft;
+use crate::engine::rows::corrupt_keys::{self, IntactNeighbors, Search};
 use crate::engine::rows::flush::RowTables;
-use crate::engine::rows::strays::{self, Search, StrayGap};
 use crate::engine::rows::{quarantine, recount};
 use crate::key::{PARTITION_BYTES, RowKey, encode_partition, split_partition};
 use crate::row::{Row, SealedKind};
@@ -60,15 +60,15 @@ impl RowTables<'_> {
         Ok(())
     }
 
-    /// Removes the strays around the first `count` rows of `from..to`, so that redb can search and
-    /// change these.
-    pub(crate) fn remove_strays(
+    /// Removes the corrupt keys around the first `count` rows of `from..to`, so that redb can
+    /// search and change these.
+    pub(crate) fn remove_corrupt_keys(
         &mut self,
         from: &[u8],
         to: Option<&[u8]>,
         count: usize,
     ) -> Result<(), StoreFailure> {
-        self.without_strays(SealedKind::Row, |tables| {
+        self.search_and_repair(SealedKind::Row, |tables| {
             let mut left = 0..count;
             let mut ahead = tables.ahead.clone();
             let goes_on = |key: &[u8], _: &[u8]| {
@@ -84,30 +84,33 @@ impl RowTables<'_> {
         })
     }
 
-    /// Repeats a search until it meets no stray. Each stray is removed, and the ranges that it may
-    /// belong to become suspects.
-    fn without_strays<T>(
+    /// Repeats a search until it meets no corrupt key. Each corrupt key is removed, and the ranges
+    /// that it may belong to become suspects.
+    fn search_and_repair<T>(
         &mut self,
         kind: SealedKind,
         search: impl Fn(&Self) -> Result<Searched<T>, StoreFailure>,
     ) -> Result<T, StoreFailure> {
         loop {
-            let (found, stray) = search(self)?;
-            let Some(key) = stray else { return Ok(found) };
+            let (found, corrupt_at) = search(self)?;
+            let Some(key) = corrupt_at else { return Ok(found) };
             let table = if kind == SealedKind::Row { &mut self.rows } else { &mut self.ranges };
-            let gap = strays::remove_beside(table, kind, &key)?.ok_or_else(strays::out_of_order)?;
+            let gap = corrupt_keys::remove_beside(table, kind, &key)?
+                .ok_or_else(corrupt_keys::out_of_order)?;
             self.suspect(kind, &gap)?;
         }
     }
 
-    fn suspect(&mut self, kind: SealedKind, gap: &StrayGap) -> Result<(), StoreFailure> {
+    /// Schedules a check of every range that a removed entry may have belonged to. Its true key is
+    /// unknown, but lies between its intact neighbors.
+    fn suspect(&mut self, kind: SealedKind, gap: &IntactNeighbors) -> Result<(), StoreFailure> {
         let ends = [gap.before.as_deref(), gap.after.as_deref()];
         let [first, last] = ends
             .map(|key| key.and_then(|key| key.get(..PARTITION_BYTES)).map_or(Unbounded, Included));
         let ends = ends.map(|key| split_partition(key?));
         let mut partitions: BTreeSet<_> =
             ends.iter().flatten().map(|(partition, _)| *partition).collect();
-        // The stray can have been the only entry of its partition.
+        // The corrupt key can have been the only entry of its partition.
         for pair in self.counts.range::<&[u8]>((first, last)).map_err(failed)? {
             partitions.extend(
                 split_partition(pair.map_err(failed)?.0.value()).map(|(partition, _)| partition),
@@ -146,6 +149,7 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         Self { tables, fanout, level: Level::lowest(partition), changed: BTreeSet::new() }
     }
 
+    /// Applies the sorted changes of one partition, range by range.
     fn apply(mut self, mut rest: &[TreeChange]) -> Result<(), StoreFailure> {
         while let Some(first) = rest.first() {
             let range = self.find(first.key.position())?;
@@ -158,8 +162,9 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         self.update_ancestors()
     }
 
+    /// Compares each range that overlaps `span` with its rows.
     fn check(mut self, span: &KeySpan) -> Result<(), StoreFailure> {
-        self.tables.remove_strays(
+        self.tables.remove_corrupt_keys(
             &[&encode_partition(self.level.partition), &span.from[..]].concat(),
             None,
             1,
@@ -176,6 +181,9 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
     /// Applies changes to a range of level 1. Without any, checks it.
     fn update(&mut self, range: &StoredRange, changes: &[TreeChange]) -> Result<(), StoreFailure> {
         let KeySpan { from, to } = &range.span;
+
+        // Usually it is enough to subtract the old digests and add the new ones. The rows must be
+        // read if a row begins a new range, or if an old digest is unknown.
         let mut summary = range.summary.unwrap_or_default();
         let mut needs_rows = changes.is_empty() || range.summary.is_none();
         for TreeChange { key, before, after } in changes {
@@ -195,6 +203,8 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
             self.put(from, &summary)?;
         }
 
+        // Remove bounds that are no longer needed: a forced one after a range that has shrunk, and
+        // one whose row has gone or lost its rank.
         if let Some(to) = to.as_ref().filter(|_| last.totals.bytes < range.totals().bytes) {
             self.merge_at(to)?;
         }
@@ -214,8 +224,9 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         let is_thorough = changes.is_empty() || was_unreadable || expected.damaged > 0;
         let check = RowsCheck { fanout, partition, span, changes, is_thorough };
         let FoundRows { mut rows, stop } =
-            self.tables.without_strays(SealedKind::Row, |tables| check.run(tables))?;
+            self.tables.search_and_repair(SealedKind::Row, |tables| check.run(tables))?;
 
+        // Compare before the old sum is replaced. Afterwards a lost row would leave no trace.
         let found = Summary::of(1, &rows).totals;
         let is_unreadable =
             was_unreadable || rows.iter().any(|(_, row)| row.totals == Totals::UNREADABLE);
@@ -233,6 +244,7 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
             recount::begin(self.tables, partition)?;
         }
 
+        // The first part keeps the range's bound, even if no row is there.
         if rows.first().is_none_or(|(position, _)| *position != span.from) {
             rows.insert(0, (span.from.clone(), Summary::default()));
         }
@@ -263,6 +275,8 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         self.put(&left.span.from, &Summary { totals, ..left.summary.unwrap_or_default() })
     }
 
+    /// Computes the parents of the changed ranges again, level by level, up to the first level that
+    /// has only one range.
     fn update_ancestors(mut self) -> Result<(), StoreFailure> {
         let mut first = self.find(&[])?;
         while first.span.to.is_some() && self.level.number < ROOT_LEVEL {
@@ -324,23 +338,24 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
     }
 
     fn find(&mut self, position: &[u8]) -> Result<StoredRange, StoreFailure> {
-        self.tables
-            .without_strays(SealedKind::Range, |tables| self.level.find(&tables.ranges, position))
+        self.tables.search_and_repair(SealedKind::Range, |tables| {
+            self.level.find(&tables.ranges, position)
+        })
     }
 
     /// Returns the range that ends at a bound.
     fn find_before(&mut self, bound: &[u8]) -> Result<StoredRange, StoreFailure> {
         let level = self.level;
         let key = self.level.key(bound);
-        let from = self.tables.without_strays(SealedKind::Range, |tables| {
+        let from = self.tables.search_and_repair(SealedKind::Range, |tables| {
             let search =
                 Search { kind: SealedKind::Range, start: Excluded(&key[..]), reverse: true };
             let mut from = None;
-            let stray = search.run(&tables.ranges, |key, _| {
+            let corrupt_at = search.run(&tables.ranges, |key, _| {
                 from = level.position(key);
                 Ok(false)
             })?;
-            Ok((from, stray))
+            Ok((from, corrupt_at))
         })?;
         self.find(&from.unwrap_or_default())
     }
@@ -350,13 +365,14 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         level: Level,
         span: &KeySpan,
     ) -> Result<Vec<(Bytes, Summary)>, StoreFailure> {
-        self.tables.without_strays(SealedKind::Range, |tables| level.within(&tables.ranges, span))
+        self.tables
+            .search_and_repair(SealedKind::Range, |tables| level.within(&tables.ranges, span))
     }
 
     fn put(&mut self, from: &[u8], summary: &Summary) -> Result<(), StoreFailure> {
         let key = self.level.key(from);
         let sealed = summary.encode(&key);
-        // A stray could misdirect the search for a new key.
+        // A corrupt key could misdirect the search for a new key.
         if self.tables.ranges.get(key.as_slice()).map_err(failed)?.is_none() {
             self.find(from)?;
         }
@@ -389,7 +405,7 @@ impl RowsCheck<'_> {
     fn run(&self, tables: &RowTables<'_>) -> Result<Searched<FoundRows>, StoreFailure> {
         let mut found = FoundRows::default();
         let mut read = Totals::default();
-        let stray = rows_within(&tables.rows, self.partition, self.span, |key, value| {
+        let corrupt_at = rows_within(&tables.rows, self.partition, self.span, |key, value| {
             let position = Bytes::copy_from_slice(key.position());
             let earlier = &self.changes[..self.changes.partition_point(|change| change.key <= key)];
             if let Some(change) = earlier.last().filter(|change| change.key == key) {
@@ -403,7 +419,7 @@ impl RowsCheck<'_> {
             }
             Ok(found.stop.is_none())
         })?;
-        Ok((found, stray))
+        Ok((found, corrupt_at))
     }
 
     fn summary(

@@ -1,9 +1,14 @@
-//! Searches that notice damaged keys.
+//! Searches that notice corrupt keys.
 //!
-//! Shape: redb searches pages that it does not verify. A *stray* is an entry whose key is not the
-//! one that it was written under. It hides that key, and can misdirect the search for others. But
-//! each such search ends right beside the stray, and one that a damaged branch page misdirects ends
-//! between keys that do not enclose it.
+//! redb does not verify the pages that it searches. If the disk flips a bit in a stored key, say
+//! from `m` to `e`, a lookup of `m` finds nothing, and the row looks absent. The entry is also out
+//! of order now, so it can misdirect the binary search for other keys.
+//!
+//! Each value's checksum covers its key, so such an entry can be recognized. And every search that
+//! it misdirects ends right beside it. So it is enough to verify the two neighbors of the place
+//! where a search ends. A search that a damaged branch page misdirects ends between intact keys
+//! that do not enclose the wanted one.
+//!
 //! Source: docs/design/storage.md#checksums.
 //! Invariant: a key counts as absent only between two intact neighbors that enclose it.
 
@@ -30,8 +35,8 @@ pub(super) struct Search<'a> {
     pub(super) reverse: bool,
 }
 
-/// The intact keys on both sides of a removed stray; `None` at the ends of the table.
-pub(super) struct StrayGap {
+/// The intact keys on both sides of a removed corrupt key; `None` at the ends of the table.
+pub(super) struct IntactNeighbors {
     pub(super) before: Option<Vec<u8>>,
     pub(super) after: Option<Vec<u8>>,
 }
@@ -42,7 +47,7 @@ impl<'a> Search<'a> {
     }
 
     /// Calls `each` with the intact entries until it returns false. If entries may be missing among
-    /// them, returns a key beside the first stray.
+    /// them, returns a key beside the first corrupt key.
     ///
     /// # Errors
     /// `Damaged` if intact keys are out of order.
@@ -69,20 +74,21 @@ impl<'a> Search<'a> {
         let prev = cursor.peek_prev().map_err(failed)?;
         let next = cursor.peek_next().map_err(failed)?;
         let (behind, ahead) = if self.reverse { (next, prev) } else { (prev, next) };
-        // A stray that has become equal to the start ends the search anywhere, so the order says
-        // nothing then.
-        let is_stray_ahead =
-            ahead.is_some_and(|(key, value)| is_stray(self.kind, key.value(), value.value()));
+        // Check both neighbors of the start. A corrupt key that has become equal to the start can
+        // end the search anywhere, so the order of the other neighbor says nothing then.
+        let is_corrupt_ahead =
+            ahead.is_some_and(|(key, value)| is_corrupt(self.kind, key.value(), value.value()));
         let mut suspect =
-            (is_stray_ahead || !self.is_intact(behind.as_ref(), false)?).then(|| self.key());
+            (is_corrupt_ahead || !self.is_intact(behind.as_ref(), false)?).then(|| self.key());
 
+        // Skip corrupt keys, and check that the intact ones are in order.
         let mut last: Option<AccessGuard<'_, &'static [u8]>> = None;
         while let Some((key, value)) =
             if self.reverse { cursor.prev() } else { cursor.next() }.map_err(failed)?
         {
             let start = last.as_ref().map_or(self.start, |key| Excluded(key.value()));
             let rest = Search { kind: self.kind, start, reverse: self.reverse };
-            if is_stray(self.kind, key.value(), value.value()) {
+            if is_corrupt(self.kind, key.value(), value.value()) {
                 suspect.get_or_insert_with(|| rest.key());
             } else if rest.includes(key.value()) {
                 if !each(key.value(), value.value())? {
@@ -104,12 +110,13 @@ impl<'a> Search<'a> {
         is_ahead: bool,
     ) -> Result<bool, StoreFailure> {
         match entry {
-            Some((key, value)) if is_stray(self.kind, key.value(), value.value()) => Ok(false),
+            Some((key, value)) if is_corrupt(self.kind, key.value(), value.value()) => Ok(false),
             Some((key, _)) if self.includes(key.value()) != is_ahead => Err(out_of_order()),
             Some(_) | None => Ok(true),
         }
     }
 
+    /// Returns whether `key` lies on the side of the start that the pass visits.
     fn includes(self, key: &[u8]) -> bool {
         match self.start {
             Included(start) => key == start || (key < start) == self.reverse,
@@ -126,9 +133,9 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Returns whether an entry is a stray. An unreadable range counts as one, because its key alone is
-/// of no use.
-pub(super) fn is_stray(kind: SealedKind, key: &[u8], value: &[u8]) -> bool {
+/// Returns whether an entry's key is corrupt. For rows, that is told apart from a damaged value. In
+/// the other tables any damage counts, because a key is of no use there without its value.
+pub(super) fn is_corrupt(kind: SealedKind, key: &[u8], value: &[u8]) -> bool {
     if kind == SealedKind::Row {
         !has_key(kind, key, value) && !StorageRule::KeysAreVerified.is_broken()
     } else {
@@ -136,17 +143,18 @@ pub(super) fn is_stray(kind: SealedKind, key: &[u8], value: &[u8]) -> bool {
     }
 }
 
-/// Removes one stray that lies beside the place of `key`, if there is any.
+/// Removes one corrupt key that lies beside the place of `key`, if there is any.
 pub(super) fn remove_beside(
     table: &mut Bytes<'_>,
     kind: SealedKind,
     key: &[u8],
-) -> Result<Option<StrayGap>, StoreFailure> {
-    // Gives the key of an intact entry, and `None` for a stray.
+) -> Result<Option<IntactNeighbors>, StoreFailure> {
+    // Gives the key of an intact entry, and `None` for a corrupt one.
     let intact = |(key, value): StoredEntry<'_>| {
-        (!is_stray(kind, key.value(), value.value())).then(|| key.value().to_vec())
+        (!is_corrupt(kind, key.value(), value.value())).then(|| key.value().to_vec())
     };
     for start in [Included(key), Excluded(key)] {
+        // Move back to an intact entry, and then forward over the corrupt ones.
         let (mut cursor, changes) = table.gap(start).map_err(failed)?;
         while cursor.peek_prev().map_err(failed)?.map(intact) == Some(None) {
             cursor.prev().map_err(failed)?;
@@ -161,17 +169,17 @@ pub(super) fn remove_beside(
 
         if is_found {
             changes.note_unknown();
-            let stray = cursor
+            let corrupt_at = cursor
                 .remove_prev()
                 .map_err(failed)?
                 .map(|(key, _)| key.value().escape_ascii().to_string());
             tracing::error!(
                 ?kind,
-                key = stray,
+                key = corrupt_at,
                 "a damaged entry was removed from the rows file (docs/runbooks/damaged-disk.md)"
             );
             cursor.close().map_err(failed)?;
-            return Ok(Some(StrayGap { before, after }));
+            return Ok(Some(IntactNeighbors { before, after }));
         }
     }
     Ok(None)
