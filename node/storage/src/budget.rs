@@ -77,7 +77,8 @@ const _: () = assert!(PRESSURE_FULL < PRESSURE_SCARCE && PRESSURE_SCARCE < PRESS
 /// Least flush debt of a full memtable: sixteen objects of the largest size.
 const FLUSH_DEBT_MIN: usize = 64 << 20;
 /// Delay at full pressure. Guess: 64 writers then make 1,280 writes per second, far below the speed
-/// of a flush.
+/// of a flush. A longer delay adds to the latency of every write under pressure. With a shorter
+/// one, many writers outrun the flush, and writes must be held back entirely.
 const SLOWDOWN_MAX: Duration = Duration::from_millis(50);
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Messages of a store: effects to its engine, completions from it, and events for the replica.
 //!
-//! Rule: each effect belongs to a storage thread. An storage thread performs its effects in order;
-//! the I/O threads work in parallel. Completions of one kind arrive in the order of their effects.
+//! Rule: each effect belongs to a storage thread. Each thread performs its effects in order, and
+//! the threads work in parallel. Completions of one kind arrive in the order of their effects.
 //! Completions of different kinds may arrive in any order and with any delay. Reads are the
 //! exception: they are performed and completed in any order. Each sees at least the commits that
 //! were reported before it was requested.
@@ -82,8 +82,9 @@ pub enum RowsEffect {
     Drop(DropRows),
     /// Remove rows of dropped keyspaces, find expired values, and count the rows. `Swept` follows.
     Sweep(Sweep),
-    /// Hold the snapshots of these cuts, and no others. A new cut gets the present rows. `Held`
-    /// follows, and returns `reads`.
+    /// Keep a snapshot of the rows for each of these cuts (see `maintenance/cuts.rs`), and release
+    /// all others. A new cut gets the present rows. `Held` follows, and returns `reads`, which can
+    /// then be started.
     Hold { cuts: BTreeSet<CutId>, reads: Vec<TreeRead> },
     /// Check suspect ranges, or end a quarantine. `RangesRepaired` follows.
     RangeRepair(RangeRepair),
@@ -108,8 +109,8 @@ pub enum ReadEffect {
     Partitions,
     /// Make one step of a measurement. `RepairEvent::Usage` follows.
     Usage(Box<UsageTask>),
-    /// Decode the row of a delta of `bytes`, as a sample of `rows_count` rows of the next flush.
-    /// `Weighed` follows.
+    /// Decode one row to learn how much work its flush will be. It stands as a sample for
+    /// `rows_count` rows, and its delta has `bytes`. `Weighed` follows.
     Weigh { key: RowKey, bytes: usize, rows_count: usize },
 }
 
@@ -148,7 +149,8 @@ pub struct Flush {
     /// Set with the last piece: afterwards every record up to here is in the rows.
     pub replay_from: Option<Lsn>,
     pub is_first: bool,
-    /// Whether so much flush debt waits that the flush must not rest.
+    /// Whether the flush is so far behind that it must not pause between its chunks; see
+    /// `flush_debt.rs`.
     pub is_urgent: bool,
     /// Keyspaces that keep only the last writer's value.
     pub lww: Arc<LwwKeyspaces>,
@@ -507,6 +509,7 @@ pub struct Recovered {
     pub damaged_records: usize,
 }
 
+/// Requests a row. Consecutive requests share one effect, and so one trip to a reader thread.
 pub(crate) fn push_load(key: RowKey, out: &mut Vec<StoreEffect>) {
     match out.last_mut() {
         Some(StoreEffect::Reads(ReadEffect::Load { keys })) => keys.push(key),

@@ -4,11 +4,17 @@
 //! Shape: the files are `wal-*` (every change is synced here first), `rows*.redb` (rows, digests,
 //! change feed) and `meta.redb` (identity, leases, blobs). All `Append`s of one call become one
 //! group of the WAL (group commit). A `Flush` joins a frozen memtable into the rows in sorted
-//! chunks. The work is divided into three storage threads, which the host runs in separate threads.
+//! chunks. The work has three parts (WAL, rows and reads), each of which the host can run in its
+//! own thread.
 //! Source: docs/design/storage.md.
-//! Invariants: every value is sealed by `row` and checked when read; redb runs under
-//! `catch_unwind`; after the first error or panic in a storage thread, the engine must be opened
-//! again; everything reported as done stays done.
+//! Invariants:
+//! - Only this module opens files, and only through `Disk`. So tests can replace the disk by one
+//!   that fails on purpose.
+//! - Every value is *sealed* with a checksum (`row.rs`), which each read verifies. Disks change
+//!   bits, and redb does not notice.
+//! - redb runs under `catch_unwind`, because it panics on some damaged pages.
+//! - After the first error or panic the engine must be opened again, because it is unknown what has
+//!   reached the disk. Everything that was reported as done stays done.
 
 pub mod damage;
 mod disk;
@@ -106,6 +112,8 @@ fn message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(ToString::to_string);
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
 }
+/// Classifies an error of redb. The class decides how the files are checked when they are opened
+/// again.
 fn failed(error: impl Into<redb::Error>) -> StoreFailure {
     let error = error.into();
     if let redb::Error::Io(error) = error {

@@ -1,5 +1,8 @@
 //! Change feed of a partition: the changes after an lsn, in lsn order.
 //!
+//! Watches, hinted handoff and incremental backups use it to find what has changed without reading
+//! all rows.
+//!
 //! Shape: a page merges the feed of the rows with the memtables. A change is (key, lsn, object).
 //! From a row it has the whole object, from a memtable the join of its deltas. A reader that has
 //! the object as of some lsn, and joins all later changes of the key, has the current object.
@@ -124,7 +127,8 @@ pub(crate) fn join_feed(
                 let object = if request.content != FeedContent::Objects {
                     Bytes::new()
                 } else if entry.has_oversized_encoding() {
-                    // The reader must compare digests, which gets it the whole object.
+                    // The entry is too large to encode. Report a gap instead: the reader then
+                    // compares digests, which gets it the whole object.
                     page.floor = page.floor.max(entry.lsn);
                     Object::default().encode()
                 } else {

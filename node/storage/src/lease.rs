@@ -1,8 +1,9 @@
 //! Leases of lsns: no lsn is used twice, however often the process is killed.
 //!
-//! Shape: the end of the counter's lease is on disk, and a restarted process continues from there.
-//! So a crash skips numbers and repeats none. No other node takes part.
-//! Units: blocks of 1,048,576 lsns (guess: one write per million).
+//! Shape: like a database sequence with a cache, the store reserves a block of numbers (a *lease*)
+//! by writing its end to the disk. A restarted process continues from there. So a crash skips
+//! numbers and repeats none. No other node takes part.
+//! Units: lsns.
 //! Invariant: an lsn may be assigned above the durable end, but it counts as synced only once its
 //! lease is durable.
 
@@ -78,6 +79,9 @@ impl LeaseBook {
     }
 }
 
+/// Lsns of one lease. Guess: one write of the meta file for each million changes. A larger block
+/// only skips more numbers at a restart. With a much smaller one, acks could wait for the next
+/// lease.
 const LSNS_BLOCK: u64 = 1 << 20;
 
 #[cfg(test)]

@@ -45,8 +45,9 @@ pub(crate) fn seal(kind: SealedKind, key: &[u8], body: &[&[u8]]) -> Vec<u8> {
     sealed
 }
 
-/// Returns whether a value was sealed under this key, even if it is damaged otherwise. Either part
-/// of the checksum shows that, and the first one without a look at the body.
+/// Returns whether a value was sealed under this key, even if it is damaged otherwise. The checksum
+/// has two parts: three bytes cover the key alone, and five cover key and body. If either matches,
+/// the key is right. The first part is tested without reading the body.
 pub(crate) fn has_key(kind: SealedKind, key: &[u8], sealed: &[u8]) -> bool {
     sealed.split_first_chunk().is_some_and(|(found, body)| {
         let found = u64::from_be_bytes(*found);

@@ -1,8 +1,8 @@
 //! A hash table for the lookups that every request makes.
 //!
 //! Invariant: the order of the hashes never shows, so a core that uses a table is still
-//! deterministic. The seed is random, because clients choose keys and request ids, and must not be
-//! able to choose colliding ones.
+//! deterministic, and a simulated history can be repeated. The seed is random, because clients
+//! choose keys and request ids, and must not be able to choose colliding ones.
 #![expect(
     clippy::disallowed_types,
     reason = "no function of `Table` depends on the order of its map"
@@ -125,7 +125,8 @@ fn by_key<K: Ord, V>(a: &(K, V), b: &(K, V)) -> Ordering {
 }
 
 /// A table with capacity for up to this many entries never shrinks. Guess: the requests in flight
-/// at a busy node.
+/// at a busy node. A larger value keeps more unused memory; with a smaller one, tables shrink and
+/// grow with every burst.
 const KEPT_COUNT: usize = 256;
 
 #[cfg(test)]

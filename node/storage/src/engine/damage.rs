@@ -5,7 +5,8 @@
 //! pages, until a check passes. A node that starts with an unusable store leaves it closed
 //! (`closed_store`), and only asks whether others have its data.
 //! Source: docs/design/storage.md#damaged-stores.
-//! Invariant: a marker never condemns a file, and a killed process leaves none.
+//! Invariant: a marker only asks for a check; whether the file is damaged is for that check to say.
+//! A process that is merely killed leaves no marker.
 
 use std::cell::Cell;
 
@@ -27,9 +28,9 @@ pub struct Abort {
     pub file: Option<String>,
 }
 
-/// Returns `StoreFailure::Unusable` if another attempt to open the store would fail in the same
-/// way, and leaves a marker so that a restart does not hide that. Errors of the disk can pass, and
-/// a store without a meta file may be unmounted.
+/// Decides whether an error in opening a store is permanent. If so, returns
+/// `StoreFailure::Unusable`, and leaves a marker so that a restart finds the damage again. An I/O
+/// error may be temporary, and a store without a meta file may only be unmounted; both give `None`.
 pub fn give_up(disk: &impl Disk, error: &OpenError) -> Option<StoreFailure> {
     let OpenError::Damaged { file, reason } = error else { return None };
     if !disk.exists(META_FILE).ok()? {
@@ -61,7 +62,8 @@ pub fn closed_store<D: Disk>(
         leases,
         memtable: Memtable::default(),
         free_space: DiskSpace::Enough,
-        // With less, the node would take its rows for an old copy.
+        // The rows cannot be read, so report the highest lsn that they may have. With a lower one,
+        // the node would conclude that its directory was restored from an old copy.
         rows: RowsAt { replay_from: Lsn(leases.lsns_end.saturating_sub(1)), ..RowsAt::default() },
         blobs,
         damaged_records: 0,
@@ -91,7 +93,7 @@ pub fn marker(file: &str) -> String {
     format!("{file}{MARKER_SUFFIX}")
 }
 
-/// Has the files checked that have a marker. Returns the markers.
+/// Requests a check of all pages for each file that has a marker. Returns the markers.
 pub(super) fn doubt_marked(disk: &impl Disk) -> Result<Vec<String>, OpenError> {
     let mut markers = disk.list().map_err(|error| OpenError::Disk(error.into()))?;
     markers.retain(|name| name.strip_suffix(MARKER_SUFFIX).and_then(file_number).is_some());

@@ -1,6 +1,9 @@
 //! Which files of a store have had errors, so that only these are copied or checked when it is
 //! opened again.
 //!
+//! Checking a large file takes long. So each file gets a `Doubt`: the level of checking that its
+//! errors call for.
+//!
 //! Invariant: I/O errors are noted beneath redb, which reports none while it closes a dropped file.
 //! Source: docs/design/storage.md#failures.
 

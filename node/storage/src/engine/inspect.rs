@@ -243,6 +243,7 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         keyspace: KeyspaceId,
         each: &mut dyn FnMut(Place, Object) -> ControlFlow<()>,
     ) -> Result<bool, OpenError> {
+        // First collect the deltas that are only in the WAL.
         let mut logged = BTreeMap::<RowKey, Object>::new();
         let mut is_whole = true;
         let (_, replayed) = in_file(WAL_FILES, || {
@@ -260,6 +261,7 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             each(hinted.unwrap_or_else(|| key.place()), object).is_continue()
         };
 
+        // Then scan the rows page by page, and merge each with its deltas.
         for (partition, file) in self.partitions()? {
             let prefix =
                 Extent { partition, keyspace: (!is_hint_partition(partition)).then_some(keyspace) }
@@ -309,6 +311,8 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
                 }
             }
         }
+
+        // The remaining keys were never flushed.
         Ok(logged.into_iter().all(|(key, object)| emit(&key, object))
             && is_whole
             && replayed.damage.is_empty())

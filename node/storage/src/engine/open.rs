@@ -163,11 +163,13 @@ impl<D: Disk> Engine<D> {
     /// # Errors
     /// See `OpenError`.
     pub fn open(disk: &D, options: &OpenOptions) -> Result<(Self, Recovered), OpenError> {
+        // Finish or undo what an earlier process has left half done.
         set_aside::finish(disk).map_err(|error| OpenError::Disk(error.into()))?;
         let free_space = FreeSpaceMonitor::begin(disk, options.reserve_bytes);
         let free_space = free_space.map_err(|error| OpenError::Disk(error.into()))?;
         clear_temporary(disk)?;
 
+        // The meta file is created last, so without it no store exists yet.
         let created = !exists(disk, META_FILE)?;
         if created {
             clear_unfinished(disk, options)?;
@@ -178,6 +180,7 @@ impl<D: Disk> Engine<D> {
             rewrite(disk, META_FILE, COPY_FILE)?;
         }
 
+        // The meta file says whose store this is, and which rows files it has.
         let meta = Arc::new(open_meta(disk, options.cache_bytes)?);
         let MetaContent { identity, leases, wal_epoch, files, blobs } =
             in_file(META_FILE, || meta.read())?;
@@ -187,12 +190,16 @@ impl<D: Disk> Engine<D> {
         let mut rows = RowsFiles::open(disk, options, Arc::clone(&meta), identity.store_id, files)?;
         markers.iter().try_for_each(|name| remove_if_there(disk, name))?;
         rows.resume(disk)?;
+
+        // Replay the records that the rows lack.
         let at = rows.at();
         let marks = rows.marks()?;
 
         let (wal, ReplayedWal { memtable, mut damaged_records }) = in_file(WAL_FILES, || {
             replay(disk, identity.store_id, at.replay_from, &marks, options)
         })?;
+
+        // A WAL cannot know that its last file was deleted, but the meta file remembers the epoch.
         if wal.epoch() < wal_epoch && !StorageRule::WalEndIsRecorded.is_broken() {
             tracing::error!(
                 "the newest file of the write-ahead log is missing (docs/runbooks/damaged-disk.md)"
@@ -320,6 +327,7 @@ pub(super) fn rewrite<D: Disk>(disk: &D, name: &str, new: &str) -> Result<(), Op
     copy().and_then(|()| disk.rename(new, name)).map_err(|error| OpenError::Disk(error.into()))
 }
 
+/// Creates a database under a temporary name, and renames it once it is complete.
 fn create<D: Disk>(
     disk: &D,
     options: &OpenOptions,
@@ -346,6 +354,8 @@ fn begin_meta(
     Meta::new(database).begin(identity, leases)
 }
 
+/// Refuses a store of another format, node or cluster. Assigns a store without a cluster to the one
+/// in `options`. Returns the store's cluster.
 fn check_identity(
     meta: &Meta,
     identity: StoreIdentity,
@@ -387,6 +397,7 @@ fn replay<D: Disk>(
 ) -> Result<(Wal<D::WalFile>, ReplayedWal), StoreFailure> {
     let mut replayed = ReplayedWal { memtable: Memtable::default(), damaged_records: 0 };
     let (wal, found) = Wal::open(disk, store_id, replay_from, options.wal, &mut |record| {
+        // A skipped record still counts as replayed, so that the next flush releases it.
         replayed.memtable.pass(record.lsn);
         if marks.is_dropped(&record.key, record.lsn) {
             return;
@@ -480,6 +491,7 @@ fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
+/// Runs `work`, and names `file` in the error if it meets damage.
 pub(super) fn in_file<T>(
     file: &str,
     work: impl FnOnce() -> Result<T, StoreFailure>,

@@ -19,7 +19,8 @@ pub type Lookup = Box<dyn Fn(usize) + Send + Sync>;
 pub type FetchAll = fn(usize, Lookup);
 
 thread_local! {
-    /// redb does not say which transaction a page is read for, so the thread stands for it.
+    /// Set when this thread has waited for the disk. It is thread-local, because redb does not tell
+    /// the file which transaction a page is read for.
     static OFFER: Cell<Option<FetchAll>> = const { Cell::new(None) };
 }
 
@@ -65,6 +66,7 @@ impl Window {
     pub(super) fn step(&mut self) -> Option<usize> {
         self.steps_count += 1;
         (is_offered() && self.steps_count >= self.count).then(|| {
+            // If the loop had to wait again soon after the last window, its data is not cached.
             let is_cold = std::mem::take(&mut self.steps_count) < self.count + WINDOW_MIN / 2;
             self.count =
                 if is_cold { (4 * self.count).clamp(WINDOW_MIN, WINDOW_MAX) } else { WINDOW_MIN };

@@ -119,7 +119,8 @@ fn marker(number: u8) -> String {
 }
 
 const NEW_MARKER: &str = "set-aside.new";
-/// Most such directories. Guess: more copies than a disk has room for.
+/// Most such directories. Guess: more copies than a disk has room for. Each number costs a lookup
+/// whenever they are listed; with fewer, an operator must delete old ones sooner.
 const NUMBER_MAX: u8 = 32;
 /// Directories from which on damage needs an operator. The first one may be of an outdated copy.
 const REFILLS_MAX: usize = 2;

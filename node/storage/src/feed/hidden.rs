@@ -102,8 +102,9 @@ impl HiddenChanges {
     }
 }
 
-/// The latest hidden changes that a store remembers, and a third of the most. Guess: a tenth of a
-/// second at full load.
+/// The latest hidden changes that a store remembers at least; it keeps up to three times as many.
+/// Guess: a tenth of a second at full load. More cost memory; with fewer, watches report more
+/// events in which nothing has changed.
 const KEPT_COUNT_MIN: usize = 1_024;
 
 #[cfg(test)]

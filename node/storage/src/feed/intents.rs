@@ -1,5 +1,5 @@
-//! How far each change feed may have intents of transactions. Backups end when none follows their
-//! positions.
+//! The last change in each feed that may have an *intent*: a write that a transaction has prepared
+//! and not yet resolved. A backup ends when no intent follows the positions that it has reached.
 //!
 //! Shape: one lsn for each partition of a keyspace, in memory. Objects that the store has not
 //! decoded count as intents: ingested ones, and all from before it was opened.

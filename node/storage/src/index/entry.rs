@@ -185,5 +185,6 @@ pub(crate) fn weight(entries: &[Vec<u8>]) -> usize {
 
 const SECTION_BYTES: usize = PARTITION_BYTES + 16;
 /// Work for an entry beside its bytes. Guess: it can change a page of its own, like a row of a full
-/// chunk.
+/// chunk. A larger value gives indexed keyspaces smaller chunks and earlier flushes; with a smaller
+/// one, their chunks take longer than others.
 const ENTRY_WEIGHT: usize = 512;

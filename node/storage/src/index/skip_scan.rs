@@ -57,6 +57,8 @@ impl LookupRequest {
             if wild_ranges.len() > SUBTREE_COLLECTIONS_MAX {
                 wild.give_up();
             }
+
+            // Skip the remaining entries of this collection.
             next = Some(section.entry(false, &[], &[own, &[0]].concat(), &[]));
         }
         Ok(())

@@ -1,5 +1,9 @@
 //! Cuts: snapshots of the rows with everything that the store held at one moment, for anti-entropy.
 //!
+//! Two replicas under load never have the same rows, because each flushes at its own time. So both
+//! take a *cut* at about the same moment, and compare these. The writes that arrive meanwhile do
+//! not count as differences.
+//!
 //! Shape: a cut freezes the memtable at once, also during a flush. When that memtable is in the
 //! rows, and before the next one follows, the engine holds a snapshot. Pages of the file cannot be
 //! reused meanwhile. So a snapshot also ends when it has cost `GROWTH_BYTES_MAX`, or when space is
@@ -79,6 +83,7 @@ impl Store {
         }
         match work {
             TreeTask::Cut(cut, partitions) => {
+                // The Merkle trees cover only the rows, so the memtables must be flushed first.
                 let mut through = Lsn::default();
                 if partitions.iter().any(|partition| self.holds_unflushed(*partition))
                     && !StorageRule::CutsFlush.is_broken()
@@ -114,6 +119,7 @@ impl Store {
             reads.push(TreeRead::Roots { id: cut.0, cut: Some(cut), partitions });
         }
 
+        // A snapshot keeps old pages from being reused. End those that have cost too much space.
         let count = held.len();
         held.retain(|_, began| {
             self.free_space < DiskSpace::Scarce && growth_bytes - *began < GROWTH_BYTES_MAX

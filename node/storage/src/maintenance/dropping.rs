@@ -113,6 +113,9 @@ impl Store {
         let is_whole = work.extent.keyspace.is_none();
         self.sweeper.rows_changed();
         self.progress.dropped();
+
+        // More steps follow. Note the drop of a whole partition durably, so that it continues after
+        // a restart.
         if work.from.is_some() {
             if is_whole && !std::mem::replace(&mut self.drops.is_noted, true) {
                 out.push(note(

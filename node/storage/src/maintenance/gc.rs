@@ -1,8 +1,10 @@
 //! Tombstone garbage collection: the pass in which a store purges the actors that have ended by the
 //! horizon.
 //!
-//! Shape: sweeps read the due rows of the settled partitions, chunk by chunk. A row of which
-//! nothing is left is removed. A row that becomes smaller is rewritten.
+//! The *horizon* is the latest day whose ended actors may be forgotten, because all replicas have
+//! all their writes.
+//! Shape: sweeps read the due rows of the given partitions, chunk by chunk. A row of which nothing
+//! is left is removed. A row that becomes smaller is rewritten.
 //! Source: docs/design/tombstone-gc.md#the-pass.
 //! Invariant: a pass begins when everything that the store held before is in the rows. A row alone
 //! could lack a write that its floor would then remove, and a memtable could hold a value that only

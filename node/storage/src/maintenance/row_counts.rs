@@ -70,7 +70,7 @@ pub enum Compaction {
     /// Too little would be gained, or the disk has no free space for the copy.
     #[default]
     Needless,
-    /// The store waits for its quantum.
+    /// A copy is due, and waits until a sweep allows it.
     Wanted,
     /// A copy has begun, for instance before a restart, and waits to go on.
     Paused,

@@ -1,8 +1,8 @@
 //! Finding and repairing damage: steps of the scrub, checks of suspect ranges, and the end of a
 //! quarantine.
 //!
-//! Shape: readers only name *suspects*. The writer checks each again, and repairs the tables or
-//! quarantines the range.
+//! Shape: readers only name *suspects*: positions at which they have met damage. The writer checks
+//! each again, and repairs the tables or quarantines the range.
 //! Source: docs/design/repair.md#damaged-ranges.
 //! Invariant: a quarantine ends only when the restored objects are in the rows, because
 //! anti-entropy reads no memtable.

@@ -233,6 +233,8 @@ impl Store {
         let period = if pass.is_some() { PASS_PERIOD } else { PERIOD_MIN };
         self.sweeper.next_at = now + period.max(PERIOD_PER_ENTRY * entries_count);
 
+        // A sweep sees only the rows. So flush a memtable that has held a removal or an expiring
+        // value for a few seconds.
         if self.sweeper.is_flush_wanted
             && *self.sweeper.flush_at.get_or_insert(now + FLUSH_DELAY) <= now
             && has_free_space
@@ -244,7 +246,8 @@ impl Store {
             self.flush_when_old(now, out);
         }
 
-        // The commits of one sweep after the other could keep such a page from ever being finished.
+        // A scan or a feed is being read again, because a commit has changed its rows. Wait, or the
+        // commits of successive sweeps could keep it from ever finishing.
         if self.repeats_a_page() {
             return;
         }
@@ -346,11 +349,14 @@ impl Store {
 /// Shortest time between two sweeps that have finished their work.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 /// Time between two sweeps while a pass runs. Guess: several times as long as it takes to read a
-/// chunk of rows.
+/// chunk of rows. A longer pause makes tombstone GC slower; a shorter one takes the disk from
+/// flushes and reads.
 const PASS_PERIOD: Duration = Duration::from_millis(50);
 /// Time between two sweeps for each stored row count. Guess: a hundred times as long as it takes to
-/// read one.
+/// read one. More would delay expiry in stores with many keyspaces; with less, counting takes more
+/// of the thread's time.
 const PERIOD_PER_ENTRY: Duration = Duration::from_micros(20);
 /// Longest stay of a removal or an expiring value in the active memtable. Guess: a busy store fills
-/// a memtable in this time anyway, and an operator can wait this long for the counts.
+/// a memtable in this time anyway. A longer delay frees space and updates counts later; a shorter
+/// one causes more small flushes.
 const FLUSH_DELAY: Duration = Duration::from_secs(5);

@@ -58,6 +58,8 @@ impl Store {
             .flat_map(|memtable| memtable.entries.partitions())
     }
 
+    /// Handles the end of a flush of one piece: frees its memory, releases the WAL after the last
+    /// piece, and goes on with the next one.
     pub(crate) fn flushed(
         &mut self,
         replay_from: Option<Lsn>,
@@ -107,6 +109,7 @@ impl Store {
         }
     }
 
+    /// Requests the flush of the next piece of the frozen memtable, if one is ready.
     pub(crate) fn flush_frozen(&mut self, out: &mut Vec<StoreEffect>) {
         let Some(digest_key) = self.rules.digest_key.clone() else { return };
         if let Some(Piece { rows, replay_from, is_first }) =
@@ -133,8 +136,9 @@ impl Store {
     }
 }
 
-/// Guess: a store that is short of disk bandwidth fills its memtable sooner, and keeps its large
-/// batches.
+/// Longest wait of a large memtable for its flush. Guess: a store that is short of disk bandwidth
+/// fills its memtable sooner, and keeps its large batches. A longer wait delays the start of
+/// anti-entropy; a shorter one writes more pages for the same rows.
 const AGE_MAX: Duration = Duration::from_mins(1);
 
 #[cfg(test)]

@@ -124,6 +124,8 @@ impl Memtable {
 }
 
 /// Most entries of a partition without an order. Guess: sorting them takes some ten milliseconds.
+/// More would stall the node when a feed is first read; with fewer, more writes pay for an order
+/// that may never be read.
 const UNORDERED_COUNT_MAX: usize = 1 << 14;
 /// Memory of a pair in a tree whose nodes are half full.
 const PAIR_BYTES: usize = 2 * size_of::<(Lsn, RowKey)>();

@@ -183,6 +183,8 @@ impl<V> RowMap<V> {
                 PartitionMap::Hashed(table) if table.len() <= count_left => Some(table.sum(&size)),
                 PartitionMap::Hashed(_) | PartitionMap::Ordered(_) => None,
             };
+
+            // Take a whole partition as it is if it fits. Otherwise sort it, and take its end.
             if let Some(whole_bytes) =
                 whole_bytes.filter(|whole_bytes| bytes + whole_bytes < bytes_max)
             {
@@ -293,7 +295,8 @@ fn begins_before(partition: Partition, to: &Bound<RowKey>) -> bool {
 }
 
 /// Most entries of a partition in a hash table. They fill a table of 8,192 slots. Guess: sorting
-/// them takes two milliseconds.
+/// them takes two milliseconds. More would stall the node for longer; with fewer, more partitions
+/// become trees, whose lookups are slower.
 const HASHED_COUNT_MAX: usize = 7_168;
 
 #[cfg(test)]

@@ -378,6 +378,8 @@ impl Cache {
             let Some(slot) = self.slots.get_mut(&key).filter(|slot| slot.number == number) else {
                 continue;
             };
+
+            // Second chance: an object that was used since the last round goes to the back.
             if std::mem::take(&mut slot.touched) && chances.next().is_some() {
                 self.clock.push_back((key, number));
             } else {
@@ -425,11 +427,13 @@ const CHANCES_MAX: usize = 256;
 /// the allocator's overhead.
 const SLOT_BYTES: usize =
     (size_of::<RowKey>() + size_of::<CacheSlot>()) * 3 / 2 + size_of::<(RowKey, u64)>() + 96;
-/// An object up to this many times as heavy as the delta is logged as a whole. Guess: the WAL grows
-/// by it, but only by this factor.
+/// An object up to this many times as heavy as the delta is logged as a whole. Guess. A larger
+/// value makes the WAL grow by up to that factor; with a smaller one, more writes are merged twice,
+/// in the cache and in the memtable.
 const WHOLE_WEIGHT_MAX: usize = 2;
 /// An object that is overwritten may have this many bytes more. Guess: the context of some 80
-/// sessions.
+/// sessions. More would make WAL records larger; with less, keys with many writers are decoded for
+/// each write.
 const OVERWRITTEN_CONTEXT_BYTES: usize = 1 << 10;
 /// An object up to this weight keeps only its bytes once they were needed. Decoding it again takes
 /// one or two µs.

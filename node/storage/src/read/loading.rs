@@ -16,6 +16,8 @@ use crate::progress::RowsAt;
 use crate::rowset::{LoadedRow, RowRead, StoredRow};
 
 impl Store {
+    /// Handles rows that the engine has read: merges each with the memtables, caches it, and
+    /// reports its key as ready.
     pub(crate) fn loaded(
         &mut self,
         rows: Vec<LoadedRow>,
@@ -35,6 +37,9 @@ impl Store {
             }
 
             self.loads.done(&key);
+
+            // Bound the work for one completion. A key that is left out is reported all the same,
+            // and the next `visible` reads it again.
             let used_bytes = self.cache.bytes().saturating_sub(cached_before).max(joined_bytes);
             let Some(row) = row.filter(|_| used_bytes < JOINED_BYTES_MAX) else {
                 keys.push(key);
@@ -42,6 +47,9 @@ impl Store {
             };
             let is_unknown = matches!(row, RowRead::Unknown);
             let (cached, lost) = self.with_memtables(&key, row, &mut joined_bytes);
+
+            // Have the range checked. Only a row that is known to be unreadable is reported for
+            // healing.
             if matches!(cached, Cached::Damaged) {
                 if is_unknown {
                     self.refused(key.as_bytes(), out);
@@ -51,6 +59,9 @@ impl Store {
                 }
             }
             self.cache.insert(key.clone(), cached);
+
+            // Log the removal of the values that lost, so that they cannot show again after a
+            // crash.
             if !lost.is_empty() {
                 let removal = Object::of_context(lost);
                 self.join(

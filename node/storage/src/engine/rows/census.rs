@@ -66,6 +66,7 @@ fn measure(
     let root = snapshot.root(partition)?;
     let small_bytes = root.range.bytes / PRECISION;
 
+    // Descend from the root. A range that begins and ends in the same collection has only its rows.
     let mut open = vec![(root.level, root.range)];
     let mut sums = BTreeMap::<_, (u64, u64)>::new();
     while let Some((level, range)) = open.pop() {

@@ -1,5 +1,9 @@
 //! Compares a part of a partition's Merkle tree with the hashes of another replica.
 //!
+//! This is the store's side of the Merkle walk of anti-entropy (Dynamo §4.7). A request without
+//! hashes gets this replica's hashes. A request with the other replica's hashes gets the ranges
+//! that differ or, on level 0, the rows themselves.
+//!
 //! Shape: a page reads one level within some spans, until it has read its limit, and says how far
 //! it came.
 //! Source: docs/design/repair.md#the-walk.
@@ -35,6 +39,7 @@ struct GrowingPage {
     positions: Vec<Bytes>,
     ranges: Vec<(KeySpan, Amount)>,
     rows: Vec<PackedRow>,
+    /// One bit for each of the other replica's hashes: whether a row here has it.
     matched: Vec<u8>,
     is_damaged: bool,
     suspects: Vec<Bytes>,
@@ -123,10 +128,13 @@ impl Snapshot {
                 page.bytes_left.saturating_sub(RANGE_BYTES.max(2 * clipped.from.len()));
 
             match (&page.have, range_hash(&range)) {
+                // The request asks for this replica's hashes.
                 (None, hash) => page.hashes.extend(hash.into_iter().flatten()),
+                // Both replicas have this range with the same rows.
                 (Some(have), Some(hash)) if have.contains_key(&hash) => {}
                 (Some(_), _)
                     if range.span.from < span.from && StorageRule::PagesCoverSpans.is_broken() => {}
+                // The range differs, or is damaged here.
                 (Some(_), _) => page
                     .ranges
                     .push((clipped, Amount { keys: range.rows_count, bytes: range.bytes })),
@@ -157,8 +165,10 @@ impl Snapshot {
                     page.hashes.extend(hash);
                     page.positions.push(position());
                 }
+                // The other replica has the same row.
                 Some(Some(index)) => page.matched[index / 8] |= 1 << (index % 8),
-                // A whole range can be too much for a narrow link.
+                // The other replica lacks this row, but the page is full. Stop within the range,
+                // because a whole one can take too long on a slow link.
                 Some(None) if sent_bytes > request.bytes_max as usize => {
                     return Ok(Some(position()));
                 }

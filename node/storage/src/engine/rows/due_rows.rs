@@ -1,8 +1,8 @@
 //! Lists the rows of consistent keyspaces that a proposer must read: held locks, open transactions
 //! and expired values.
 //!
-//! Shape: a sweep cannot change such a row, so it stays in the expiries. Sweeps go through them in
-//! laps, one chunk at a time.
+//! Such a row may only change by a round of Paxos, so a sweep can only report it, and it stays in
+//! the table `expiries`. Each sweep lists one chunk. A *lap* is one pass through all of them.
 //! Source: docs/design/conditional-writes.md#expiry.
 //! Invariant: a row that stays due is no unfinished work, so sweeps do not spin while its key has
 //! no majority.
@@ -148,6 +148,8 @@ impl Snapshot {
 }
 
 /// Most locks and open transactions that one sweep lists. Guess: a few milliseconds of reading.
+/// More would delay flushes, which share the thread. With fewer, it takes more sweeps to notice an
+/// abandoned lock.
 const HELD_COUNT_MAX: usize = 512;
 /// Shortest lap: less than the usual time between two sweeps.
 const LAP_MS_MIN: u64 = 500;

@@ -1,7 +1,8 @@
 //! The floors of single keyspaces in the change feed of a partition.
 //!
-//! Keyspaces share the feed, so a busy one raises its floor. A watch or a backup of another one has
-//! missed nothing by that, unless an entry of its own keyspace has gone.
+//! A *floor* is the lsn up to which a feed may have lost entries. Keyspaces share the feed, so a
+//! busy one raises its floor. A watch or a backup of another one has missed nothing by that, unless
+//! an entry of its own keyspace has gone.
 //! Shape: the few keyspaces with the highest floors are named, and all others have a common floor.
 //! Source: docs/design/storage.md#change-feed.
 //! Invariant: a keyspace has no change between its own floor and that of the feed.
@@ -33,6 +34,9 @@ impl KeyspaceFloors {
         if lsn <= self.common {
             return;
         }
+
+        // If the keyspace is not named yet, it displaces the one with the lowest floor, and the
+        // common floor rises to cover that one.
         if let Some((floor, _)) = self.named.iter_mut().flatten().find(|(_, id)| *id == keyspace) {
             *floor = lsn.max(*floor);
         } else if let Some((floor, _)) =
@@ -59,7 +63,9 @@ impl KeyspaceFloors {
     }
 }
 
-/// Guess: more keyspaces than are busy in one partition at a time.
+/// Keyspaces that have a floor of their own. Guess: more than are busy in one partition at a time.
+/// Each takes 16 bytes in every write of the partition's counts. With too few, a busy keyspace
+/// makes the watches of quiet ones start again.
 const NAMED_COUNT: usize = 8;
 
 #[cfg(test)]

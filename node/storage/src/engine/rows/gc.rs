@@ -66,7 +66,9 @@ impl RowsWriter {
             let mut ahead = snapshot.read_ahead();
             for entry in snapshot.expiries.range(due.start.as_slice()..).map_err(failed)? {
                 let entry = entry.map_err(failed)?.0.value().to_vec();
-                // A damaged entry can be out of order, and must not hide those behind it.
+
+                // A damaged entry can be out of order, and must not hide those behind it. So stop
+                // only when two consecutive entries are not due.
                 let is_due = due.contains(&entry);
                 match (std::mem::replace(&mut was_due, is_due), is_due) {
                     (false, false) => break,
@@ -111,6 +113,8 @@ impl Findings {
         let Ok(object) = Object::decode(&bytes) else { return Ok(false) };
         self.examined.bytes += bytes.len().max(object.weight()) as u64;
 
+        // An entry that the row would not get today is stale. A partial row may lack writes, so
+        // nothing is purged from it.
         let [_, own] = Due::of(&key, &object, row.size.plain, row.ends_at).entries(&key);
         let fits = own.as_deref() == Some(entry);
         if !fits || row.partial {

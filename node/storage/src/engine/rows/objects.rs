@@ -173,6 +173,8 @@ impl<'txn> Objects<Bytes<'txn>> {
         let bytes = compressed.as_deref().unwrap_or(object);
         old.map_or(Ok(()), |old| self.remove(key, old))?;
 
+        // A row never exceeds a page. It is *long* if its plain object would. It then stores its
+        // digest, and moves what is still too large after compression into pieces.
         let head_bytes = HEAD_BYTES_MAX + usize::from(removed > 0) * size_of::<u32>();
         let fits = |len: usize| key.len() + head_bytes + len <= pieces::LEAF_BYTES;
         let is_long = !fits(object.len());

@@ -76,6 +76,8 @@ pub(super) fn load(
         .map_err(failed)?
         .map(|sealed| PartitionCounts::decode(&key, sealed.value()));
     let mut counts = stored.flatten().unwrap_or_default();
+
+    // Missing counts are normal for a new partition, but not for one that has a Merkle tree.
     let is_lost = match stored {
         Some(counts) => counts.is_none(),
         None => Level::lowest(partition).find(&tables.ranges, &[])?.0.summary.is_some(),

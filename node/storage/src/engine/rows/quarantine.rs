@@ -1,5 +1,9 @@
 //! The table `quarantine`: for each partition, the spans of keys in which rows may be missing.
 //!
+//! If a range of the Merkle tree does not match its rows, a row was lost, and its key is unknown.
+//! The range is then put into *quarantine*: it serves no reads and equals no other replica's range,
+//! until repair has restored it.
+//!
 //! Shape: partition (5) -> sealed MessagePack: serial, whether rows are known to be lost, the
 //! spans. The table is almost always empty, so each snapshot holds all of it.
 //! Source: docs/design/repair.md#damaged-ranges.
@@ -56,6 +60,7 @@ pub(super) fn add(
     quarantine.serial += 1;
     quarantine.has_lost_rows |= has_lost_rows;
 
+    // Merge the span with those that it overlaps.
     let new = span.clone();
     for old in quarantine.spans.extract_if(.., |old| old.overlaps(&new)) {
         span = KeySpan {
@@ -115,4 +120,6 @@ fn decode(key: &[u8], sealed: &[u8]) -> Result<(Partition, Quarantine), StoreFai
 type StoredQuarantine = (u64, bool, Vec<(Bytes, Option<Bytes>)>);
 
 /// Spans of a partition beyond which neighbors are joined. Guess: with more, the disk is failing.
+/// Every read searches the spans of its partition, so more would slow reads down. Fewer would put
+/// more intact rows into quarantine.
 const SPANS_MAX: usize = 256;

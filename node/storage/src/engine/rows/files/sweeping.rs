@@ -1,8 +1,8 @@
 //! One sweep over the rows files of a store.
 //!
-//! Shape: sweeps go through the files in laps. A sweep ends with the first file that has work, and
-//! only counts the rows of the others. So it is as short as that of a single file, and no file
-//! keeps the others waiting.
+//! Shape: sweeps go through the files in turn; one pass through all of them is a *lap*. A sweep
+//! ends with the first file that has work, and only counts the rows of the others. So it is as
+//! short as that of a single file, and no file keeps the others waiting.
 
 use std::sync::Arc;
 

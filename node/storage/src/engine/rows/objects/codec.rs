@@ -72,6 +72,8 @@ impl Codec {
 
         let mut writing = self.writing();
         let trend = writing.trend(table, key.keyspace())?;
+
+        // After many objects that did not shrink, such as encrypted ones, try only a sample.
         let is_tried = trend.misses_count < MISSES_COUNT_MAX
             || trend.misses_count.is_multiple_of(MISSES_COUNT_MAX)
             || object.len() > SKIPPED_BYTES_MAX;
@@ -177,7 +179,7 @@ impl<T, const COUNT_MAX: usize> Prepared<T, COUNT_MAX> {
         let mut cache = locked(&self.0);
         cache.extend(prepared.clone().map(|prepared| (name, prepared)));
         if cache.len() > COUNT_MAX {
-            // The id is a hash.
+            // The id is a hash, so this picks a pseudo-random entry without a generator.
             cache.remove(name.id as usize % COUNT_MAX);
         }
         Ok(prepared)
@@ -214,7 +216,9 @@ const LEVEL: i32 = 1;
 const DICTIONARY_LEVEL: i32 = 3;
 /// A smaller object saves little more than the header of its frame.
 pub(super) const COMPRESSED_BYTES_MIN: usize = 64;
-/// Guess: a larger object repeats enough of itself to need no dictionary.
+/// Largest object that is compressed with a dictionary. Guess: a larger one repeats enough of
+/// itself. A higher limit would let a few large objects fill the samples for training; with a lower
+/// one, medium objects compress worse.
 pub(super) const DICTIONARY_OBJECT_BYTES_MAX: usize = 16 << 10;
 /// After this many objects that did not shrink, only one in this many is tried.
 const MISSES_COUNT_MAX: usize = 32;
@@ -222,7 +226,8 @@ const MISSES_COUNT_MAX: usize = 32;
 /// pages.
 const SKIPPED_BYTES_MAX: usize = 4 << 10;
 /// Dictionaries that a file keeps prepared for reading and for writing. Guess: a few megabytes of
-/// each.
+/// each. More cost memory; with fewer, a node with many keyspaces must read and prepare them again
+/// and again.
 const DECODERS_COUNT_MAX: usize = 64;
 const ENCODERS_COUNT_MAX: usize = 16;
 

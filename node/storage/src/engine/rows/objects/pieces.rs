@@ -25,6 +25,9 @@ pub(super) fn put(table: &mut Bytes<'_>, row: &[u8], bytes: &[u8]) -> Result<usi
         if rest.len() <= TAIL_BYTES_MAX {
             break;
         }
+
+        // Take the largest power of two that the rest fills, so that redb wastes no space by
+        // rounding up.
         let leaf_bytes = (1usize << (rest.len() + OVERHEAD_BYTES).ilog2())
             .clamp(PAGE_BYTES, PIECE_LEAF_BYTES_MAX);
         let (piece, after) = rest.split_at(rest.len().min(leaf_bytes - OVERHEAD_BYTES));

@@ -81,6 +81,9 @@ impl Summary {
     /// Summarizes the children of a range of `level`, which are rows on level 1.
     pub(crate) fn of(level: u8, children: &[(Bytes, Self)]) -> Self {
         let summaries = || children.iter().map(|(_, child)| child);
+
+        // A Merkle root depends on the bounds between the children. So it is comparable between
+        // replicas only if no bound below is forced.
         let is_natural = level > 1
             && summaries().skip(1).all(|child| child.rank >= level - 1)
             && (level == 2 || summaries().all(|child| child.root.is_some()));
@@ -134,6 +137,9 @@ impl Fanout {
         let hash = blake3::keyed_hash(&digest_key.0.map(|byte| !byte), key.position());
         let lowest = u64::from_be_bytes(hash.as_bytes().as_chunks().0[0]);
         let higher = u64::from_be_bytes(hash.as_bytes().as_chunks().0[1]);
+
+        // The first hash decides whether the row begins a range: by a fixed chance, or by one that
+        // grows with its size. The second decides on how many levels.
         let is_bound = lowest.leading_zeros() >= self.rows_bits
             || lowest / (u64::MAX / RANGE_BYTES) < totals.bytes;
         let rank = u8::try_from(1 + higher.leading_zeros() / self.children_bits).unwrap_or(u8::MAX);
@@ -209,5 +215,6 @@ impl Hasher for Blake3 {
 /// Average bytes of a range of large rows. With the default slack, no range of several rows exceeds
 /// 4 MiB.
 const RANGE_BYTES: u64 = 256 << 10;
-/// The work for one row besides its bytes. Guess.
+/// The work for one row besides its bytes. Guess. A larger value ends chunks earlier when ranges of
+/// small rows split; a smaller one lets such a chunk take longer.
 const ROW_COST_BYTES: u64 = 128;
