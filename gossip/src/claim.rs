@@ -1,8 +1,23 @@
-//! Claims: what one member says about another, and which of two claims wins.
+//! Claims: what one member says about another, and which of two claims wins (SWIM §4.2).
 //!
-//! Source: SWIM §4.2. The paper's "confirm" is final; here members come back, so every state can be
-//! overridden by a higher incarnation, which only the member itself makes. `Left` is claimed by the
-//! member alone and beats the other states.
+//! Rumours arrive late, twice and out of order. If "n3 is suspect" arrives after "n3 is alive",
+//! which one is newer? Members share no clock, so each claim carries n3's *incarnation*: a counter
+//! that only n3 raises, as when it refutes a suspicion. Two rules then decide:
+//!
+//! 1. The higher incarnation wins.
+//! 2. Within one incarnation the worse state wins: alive < suspect < down < left.
+//!
+//! ```text
+//!    alive(4)  <  suspect(4)  <  down(4)  <  alive(5)
+//! ```
+//!
+//! So any member can accuse n3, but only n3 can clear itself, and a stale "alive" can never hide a
+//! failure.
+//!
+//! In the paper, "confirm" (here `Down`) beats every incarnation, and a member that returns needs a
+//! new identity. Shoal's nodes keep their ids, so rule 1 holds for all states. `Left` is not in the
+//! paper; only the member itself claims it.
+//!
 //! Invariant: `overrides` is a strict order on (incarnation, state). So members that heard the same
 //! claims believe the same, whatever the order and however often each claim arrived.
 
@@ -48,18 +63,24 @@ impl Claim {
     }
 }
 
-/// Returns whether a claim of state and incarnation `new` replaces one of state and incarnation
-/// `old`.
+/// Returns whether the state and incarnation `new` replace `old`.
 const fn overrides(old: (Liveness, u64), new: (Liveness, u64)) -> bool {
-    use Liveness::{Alive, Down, Left, Suspect};
-    match (old.0, new.0) {
-        // Only a higher incarnation can confirm the same state or bring a member back.
-        (Alive, Alive)
-        | (Suspect, Alive | Suspect)
-        | (Down, Alive | Suspect | Down)
-        | (Left, Alive | Suspect | Down | Left) => new.1 > old.1,
-        // Within one incarnation the state can only get worse.
-        (Alive, Suspect | Down | Left) | (Suspect, Down | Left) | (Down, Left) => new.1 >= old.1,
+    let (old_state, old_incarnation) = old;
+    let (new_state, new_incarnation) = new;
+    if new_incarnation == old_incarnation {
+        severity(new_state) > severity(old_state)
+    } else {
+        new_incarnation > old_incarnation
+    }
+}
+
+/// Orders the states within one incarnation.
+const fn severity(state: Liveness) -> u8 {
+    match state {
+        Liveness::Alive => 0,
+        Liveness::Suspect => 1,
+        Liveness::Down => 2,
+        Liveness::Left => 3,
     }
 }
 

@@ -1,12 +1,46 @@
-//! Membership protocol of one node.
+//! SWIM: how one node finds out which members are alive, at a cost that does not grow with the
+//! cluster.
 //!
-//! Shape: `handle` takes one input and appends outputs; only `Tick` makes time-dependent work run.
-//! `hearing` applies claims to the member list, `probing` detects members that do not respond,
-//! `push_pull` compares whole lists and fetches descriptions, `leaving` announces that this node
-//! leaves.
-//! Invariants: an event sends at most one packet to each destination; every wait has a deadline; no
-//! input, however malformed, can make the list use unbounded memory.
+//! If every node sent heartbeats to every other, traffic would grow with the square of their
+//! number. In SWIM, each node instead *probes* one member per period, and spreads what it learns by
+//! gossip. Suppose that n3 has crashed:
+//!
+//! 1. n1 pings n3, and gets no ack. It asks three other members to ping n3, in case only its own
+//!    link is bad. They get no ack either (`probing`; SWIM §3.1).
+//! 2. n1 now *suspects* n3. It attaches that *claim* to the packets that it sends, and each
+//!    receiver passes it on in turn (`dissemination`; SWIM §4.1).
+//! 3. If n3 were alive, it would hear of the suspicion and *refute* it, by claiming to be alive
+//!    with a higher *incarnation* number (`crate::own`; SWIM §4.2).
+//! 4. No refutation comes in time, so n3 is declared down (`hearing`, `crate::suspicion`).
+//!
+//! ```text
+//!             a probe fails              the suspicion times out
+//!    Alive ------------------> Suspect --------------------------> Down
+//!      ^                          |                                  |
+//!      +--------------------------+----------------------------------+
+//!             the member claims a higher incarnation
+//!
+//!    any state ---> Left, when the member announces that it stops (`leaving`)
+//! ```
+//!
+//! # Where Shoal differs from the paper
+//!
+//! - `Down` is not final. A node keeps its id across restarts and network partitions, so it must be
+//!   able to come back (`crate::claim`).
+//! - Lifeguard keeps an overloaded node from accusing healthy ones. A node that doubts its own
+//!   health probes more slowly (`crate::health`; Lifeguard §IV-A). A suspicion times out late
+//!   unless others confirm it (§IV-B). A suspect is told so in each packet to it (the Buddy System,
+//!   §IV-C).
+//! - As in HashiCorp's memberlist, fresh news also gets packets of its own, and members compare
+//!   their whole lists now and then (`push_pull`). That repairs what gossip has missed, and
+//!   reunites the cluster after a partition.
+//! - A claim carries only a digest of the member's *description* (its name, addresses and so on). A
+//!   node that lacks the description asks for it.
+//!
+//! Invariants: every wait has a deadline, and no input, however malformed, can make the list use
+//! unbounded memory.
 
+mod dissemination;
 mod hearing;
 mod leaving;
 mod probing;
@@ -25,19 +59,19 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
 
 use self::probing::ProbeRequest;
-use crate::broadcasts::{Broadcasts, Fit};
+use crate::broadcasts::Broadcasts;
 use crate::config::GossipConfig;
 use crate::health::Health;
 use crate::input::Input;
 use crate::member::{Liveness, Member};
-use crate::message::{Body, Draft, Malformed, Message};
+use crate::message::{Body, Malformed, Message};
 use crate::output::Output;
 use crate::own::Own;
 use crate::probe::Probes;
 use crate::random;
-use crate::roster::{Record, Roster};
+use crate::roster::Roster;
 use crate::suspicion::Suspicion;
-use hearing::Way;
+use hearing::ClaimSource;
 use leaving::Leaving;
 use push_pull::Wanted;
 
@@ -45,25 +79,35 @@ use push_pull::Wanted;
 #[derive(Debug)]
 pub struct Gossip {
     config: GossipConfig,
+    /// This node's claim about itself.
     own: Own,
+    /// The other members, each with the claim that this node believes.
     roster: Roster,
+    /// The timeout of each suspect.
     suspicions: BTreeMap<NodeId, Suspicion>,
+    /// The members about which there is news to spread.
     broadcasts: Broadcasts,
+    /// The probes in flight, and the order of the next ones.
     probes: Probes,
+    /// How much this node doubts itself.
     health: Health,
+    /// The descriptions that this node is asking for.
     wanted: Wanted,
     timers: Timers,
     rng: ChaCha8Rng,
     dropped: Dropped,
 }
 
+/// When each periodic task is due next.
 #[derive(Debug)]
 struct Timers {
     probe: Instant,
     push_pull: Instant,
+    /// The next push-pull with a member that is down.
     down_retry: Instant,
     /// When to send urgent news next; `None` while there is none, or when ticks are off.
     news: Option<Instant>,
+    /// Set once this node has begun to leave. It then starts no probes and no push-pulls.
     leaving: Option<Leaving>,
 }
 
@@ -85,6 +129,8 @@ impl Gossip {
     #[must_use]
     pub fn new(config: GossipConfig, own: Member, seed: [u8; 32], now: Instant) -> Self {
         let mut rng = ChaCha8Rng::from_seed(seed);
+
+        // Random phases keep nodes that start together from sending in lockstep.
         let timers = Timers {
             probe: now + random::time_below(&mut rng, config.probe_period),
             push_pull: now + random::time_below(&mut rng, config.push_pull_period),
@@ -125,7 +171,65 @@ impl Gossip {
             Input::Leave => self.leave(now, out),
             Input::Forget(node) => self.forget(node, out),
         }
-        self.expect_news(now);
+        // Any input can have produced news.
+        self.schedule_news(now);
+    }
+
+    /// Does all periodic work that is due. Each step checks its own timer.
+    fn tick(&mut self, now: Instant, out: &mut Vec<Output>) {
+        self.expire_probes(now, out);
+        self.expire_suspicions(now, out);
+        if self.timers.leaving.is_some() {
+            self.continue_leaving(now, out);
+        } else {
+            self.probe_next(now, out);
+            self.push_pull_next(now, out);
+        }
+        self.spread_news(now, out);
+    }
+
+    /// Handles a message: first the claims that it carries, then its request.
+    fn receive(&mut self, now: Instant, from: NodeId, bytes: &Bytes, out: &mut Vec<Output>) {
+        if from == self.own.node() {
+            return;
+        }
+        let message = match Message::decode(from, bytes) {
+            Ok(message) => message,
+            Err(why) => return self.count_malformed(why),
+        };
+
+        // Every message begins with the sender's claim about itself.
+        self.roster.note_contact(from);
+        self.hear(now, message.sender.into(), ClaimSource::Direct, out);
+
+        // Claims about other members follow. They are applied before the request is served, so that
+        // the response already carries any refutation.
+        let mut their_claims: Vec<_> =
+            message.claims.iter().map(|received| received.claim).collect();
+        their_claims.push(message.sender);
+        let is_whole_list = matches!(message.body, Body::Claims | Body::NewerClaims);
+        let source = if is_whole_list { ClaimSource::PushPull } else { ClaimSource::Rumour };
+        for received in message.claims {
+            self.hear(now, received, source, out);
+        }
+
+        match message.body {
+            // Failure detection.
+            Body::Ping { sequence } => self.send(from, &Body::Ack { sequence }, out),
+            Body::Ack { sequence } => self.on_ack(now, from, sequence, out),
+            Body::Nack { sequence } => self.probes.nack(from, sequence),
+            Body::PingRequest { sequence, target } => {
+                let request = ProbeRequest { origin: from, origin_sequence: sequence, target };
+                self.probe_for(now, request, out);
+            }
+            // The comparison of whole lists, and requests for descriptions.
+            Body::PushPull { summary } => self.on_push_pull(from, summary, out),
+            Body::Claims => self.send_newer_claims(from, &their_claims, out),
+            Body::Want { nodes } => self.describe_to(from, &nodes, out),
+            // These only carry claims.
+            Body::News | Body::NewerClaims | Body::Described => {}
+        }
+        self.request_descriptions(from, out);
     }
 
     /// Returns the latest time at which the host must hand in a `Tick`.
@@ -133,12 +237,12 @@ impl Gossip {
     pub fn next_deadline(&self) -> Option<Instant> {
         let timers = &self.timers;
         let always = [self.probes.next_deadline(), timers.news];
-        let later = match &timers.leaving {
+        let periodic = match &timers.leaving {
             Some(leaving) => [leaving.next_round(), None, None],
             None => [Some(timers.probe), Some(timers.push_pull), Some(timers.down_retry)],
         };
         let suspicions = self.suspicions.values().map(Suspicion::deadline);
-        always.into_iter().chain(later).flatten().chain(suspicions).min()
+        always.into_iter().chain(periodic).flatten().chain(suspicions).min()
     }
 
     /// Returns the description that this node spreads of itself.
@@ -196,57 +300,6 @@ impl Gossip {
         self.dropped
     }
 
-    fn tick(&mut self, now: Instant, out: &mut Vec<Output>) {
-        self.end_probes(now, out);
-        self.end_suspicions(now, out);
-        if self.timers.leaving.is_some() {
-            self.go_on_leaving(now, out);
-        } else {
-            self.probe_next(now, out);
-            self.push_pull_next(now, out);
-        }
-        self.spread_news(now, out);
-    }
-
-    fn receive(&mut self, now: Instant, from: NodeId, bytes: &Bytes, out: &mut Vec<Output>) {
-        if from == self.own.node() {
-            return;
-        }
-        let message = match Message::decode(from, bytes) {
-            Ok(message) => message,
-            Err(why) => return self.count_malformed(why),
-        };
-
-        self.roster.spoke(from);
-        self.hear(now, message.sender.into(), Way::Direct, out);
-        let theirs: Vec<_> =
-            message.told.iter().map(|told| told.claim).chain([message.sender]).collect();
-        let way = if matches!(message.body, Body::Claims | Body::NewerClaims) {
-            Way::PushPull
-        } else {
-            Way::Rumour
-        };
-        for told in message.told {
-            self.hear(now, told, way, out);
-        }
-
-        match message.body {
-            Body::Ping { sequence } => self.send(from, &Body::Ack { sequence }, out),
-            Body::Ack { sequence } => self.acked(now, from, sequence, out),
-            Body::Nack { sequence } => self.probes.nack(from, sequence),
-            Body::PingRequest { sequence, target } => self.probe_for(
-                now,
-                ProbeRequest { origin: from, origin_sequence: sequence, target },
-                out,
-            ),
-            Body::PushPull { summary } => self.on_push_pull(from, summary, out),
-            Body::Claims => self.respond(from, &theirs, out),
-            Body::Want { nodes } => self.describe_to(from, &nodes, out),
-            Body::News | Body::NewerClaims | Body::Described => {}
-        }
-        self.want(from, out);
-    }
-
     fn count_malformed(&mut self, why: Malformed) {
         let dropped = &mut self.dropped;
         match why {
@@ -258,94 +311,8 @@ impl Gossip {
         }
     }
 
-    /// Sends one datagram and fills the rest of it with news.
-    fn send(&mut self, to: NodeId, body: &Body, out: &mut Vec<Output>) {
-        let mut draft = self.draft(to, body, self.roster.packet_bytes(to));
-        let limit = self.retransmit_limit();
-        let is_told_first = self.roster.find(to).is_some_and(|record| self.must_tell(record));
-
-        let Self { broadcasts, roster, own, .. } = self;
-        broadcasts.offer(limit, |news| {
-            let (claim, description) = match roster.find(news.node) {
-                Some(record) => {
-                    (record.claim, Some(&record.description).filter(|_| record.is_described()))
-                }
-                None => (own.claim(), Some(own.description())),
-            };
-            // A member needs no news about itself, unless others doubt that it is alive. If `draft`
-            // has put the claim at the beginning, it is not repeated either.
-            let is_idle = news.node == to && (is_told_first || claim.state == Liveness::Alive);
-            let description =
-                description.filter(|bytes| news.is_described && bytes.len() <= INLINE_BYTES_MAX);
-            if draft.is_full() {
-                Fit::Full
-            } else if !is_idle && (draft.put(&claim, description) || draft.put(&claim, None)) {
-                Fit::Sent
-            } else {
-                Fit::Skipped
-            }
-        });
-
-        out.push(Output::Packet { to, bytes: draft.finish() });
-    }
-
-    /// Begins a message. If the receiver must hear a claim about itself, that claim goes first.
-    fn draft(&self, to: NodeId, body: &Body, bytes_max: usize) -> Draft {
-        let mut draft = Draft::new(&self.own.claim(), body, bytes_max);
-        if let Some(record) = self.roster.find(to).filter(|record| self.must_tell(record)) {
-            draft.put(&record.claim, None);
-        }
-        draft
-    }
-
-    /// Returns whether a member must hear the claim about itself. It must if it is believed down or
-    /// left (otherwise it could never come back), if it is suspect (Lifeguard's Buddy System), or
-    /// if the claim is newer than the member's own.
-    const fn must_tell(&self, record: &Record) -> bool {
-        match record.claim.state {
-            Liveness::Alive => record.is_outdated,
-            Liveness::Suspect => record.is_outdated || self.config.lifeguard.buddy,
-            Liveness::Down | Liveness::Left => true,
-        }
-    }
-
-    /// Schedules a round of news packets while there is urgent news.
-    fn expect_news(&mut self, now: Instant) {
-        if let Some(ticks) = &self.config.ticks
-            && self.timers.news.is_none()
-            && self.broadcasts.is_urgent(self.retransmit_limit())
-            && self.roster.live_count() > 0
-        {
-            self.timers.news = Some(now + ticks.period);
-        }
-    }
-
-    fn spread_news(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let Some(ticks) =
-            self.config.ticks.as_ref().filter(|_| self.timers.news.is_some_and(|at| at <= now))
-        else {
-            return;
-        };
-        self.timers.news = None;
-        for to in self.roster.choose(&mut self.rng, ticks.fanout, |claim| claim.state.is_live()) {
-            if self.broadcasts.is_urgent(self.retransmit_limit()) {
-                self.send(to, &Body::News, out);
-            }
-        }
-    }
-
     /// Returns the number of live members, this node included.
     fn members_count(&self) -> usize {
         self.roster.live_count() + 1
     }
-
-    /// Returns how often an update gets packets of its own (SWIM §4.1):
-    /// `lambda * ceil(log10(n + 1))`.
-    fn retransmit_limit(&self) -> u32 {
-        self.config.retransmit * ((self.members_count() + 1) as f64).log10().ceil() as u32
-    }
 }
-
-/// Largest description that travels in a datagram, in bytes. A member that needs a larger one asks
-/// for it.
-const INLINE_BYTES_MAX: u16 = 512;

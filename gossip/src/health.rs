@@ -1,9 +1,11 @@
-//! Local health: how likely it is that missing responses are this node's own fault.
+//! Local health: how likely it is that missing responses are this node's own fault. A node that is
+//! overloaded reads its acks late, and would suspect one healthy member after the other. With a
+//! higher score it waits longer, and accuses fewer.
 //!
 //! Source: Lifeguard §IV-A (LHA-Probe), memberlist `awareness.go`. Shape: a score from 0 (well) to
 //! 8; probe period and timeout are `score + 1` times as long. A successful probe lowers the score
-//! by one. A failed probe, each missing nack, and each suspicion that this node must refute raise
-//! it by one.
+//! by one. Each nack that is missing from a failed probe raises it by one, as does a failed probe
+//! without helpers, and each suspicion that this node must refute.
 //! Invariant: without LHA-Probe the score stays 0.
 
 use std::time::Duration;

@@ -34,7 +34,8 @@ impl Lateness {
 }
 
 /// The delay beyond the round trip from which an ack is late. Guess: far more than an iteration of
-/// a busy event loop.
+/// a busy event loop. A smaller value would call busy members slow; a larger one would miss members
+/// that delay every request.
 const LATE_AFTER: Duration = Duration::from_millis(200);
 /// The longest round trip that distance explains: about that between opposite sides of the earth.
 const TRIP_MAX: Duration = Duration::from_millis(300);

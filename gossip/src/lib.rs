@@ -1,14 +1,23 @@
 //! Membership of a cluster: which nodes belong to it and which are reachable, by SWIM with
 //! Lifeguard.
 //!
-//! Shape: `Gossip::handle(now, Input, &mut Vec<Output>)` and `next_deadline`; no I/O. The host
-//! passes in what other members sent, and sends the outputs. Any packet may be lost; every sender
-//! is authenticated.
+//! Begin with `gossip.rs`, which explains the protocol, and `claim.rs`, which decides between two
+//! conflicting rumours. `simulation` is the network in which the protocol is tested and measured.
+//!
+//! The crate does no I/O. The host passes what other members have sent to `Gossip::handle`, sends
+//! the outputs, and calls again by `Gossip::next_deadline`. Any packet may be lost; every sender is
+//! authenticated.
+//!
 //! Sources: SWIM (Das, Gupta, Motivala, DSN 2002); Lifeguard (Dadgar, Phillips, Currey, arXiv
-//! 1707.00788).
-//! Invariants: a member is forgotten only when the node says that it was removed; liveness is this
-//! node's own belief and never changes a layout (docs/design/membership.md); gossip carries data of
-//! other modules and never reads it.
+//! 1707.00788); docs/design/membership.md.
+//!
+//! # Invariants
+//!
+//! - Gossip passes on addresses and the ids of layouts, and never acts on them. Whether a member is
+//!   alive is only this node's belief, and a wrong belief must not move data.
+//! - A member that is down stays in the list, because it may come back. It is dropped when the host
+//!   says that an operator has removed it. (A full list can also drop a member that is down and was
+//!   never heard from.)
 
 mod broadcasts;
 mod claim;

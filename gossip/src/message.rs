@@ -24,7 +24,7 @@ pub(crate) struct Message {
     /// The sender's claim about itself: alive or left.
     pub(crate) sender: Claim,
     pub(crate) body: Body,
-    pub(crate) told: Vec<Told>,
+    pub(crate) claims: Vec<ReceivedClaim>,
 }
 
 /// Kind of a message, with its fields.
@@ -43,8 +43,8 @@ pub(crate) enum Body {
     News,
     /// Summary of the sender's list. A receiver with another summary sends `Claims`.
     PushPull { summary: u64 },
-    /// All claims of the sender. The receiver sends an `NewerClaims` with its own claims that win
-    /// over them.
+    /// All claims of the sender. The receiver sends `NewerClaims` with its own claims that win over
+    /// them.
     Claims,
     /// Claims that win over those in the received `Claims`.
     NewerClaims,
@@ -56,7 +56,7 @@ pub(crate) enum Body {
 
 /// A claim as received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct ReceivedClaim {
     pub(crate) claim: Claim,
     /// Not decoded yet.
     pub(crate) description: Option<Bytes>,
@@ -99,11 +99,11 @@ impl Message {
         let sender = Claim::new(from, state, read_version(&mut reader)?);
         let body = read_body(kind, &mut reader)?;
 
-        let mut told = Vec::new();
+        let mut claims = Vec::new();
         while !reader.is_empty() {
-            told.push(read_told(&mut reader, bytes)?);
+            claims.push(read_claim(&mut reader, bytes)?);
         }
-        Ok(Self { sender, body, told })
+        Ok(Self { sender, body, claims })
     }
 }
 
@@ -211,7 +211,7 @@ fn read_body(kind: u8, reader: &mut Reader<'_>) -> Result<Body, Malformed> {
     })
 }
 
-fn read_told(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Told, Malformed> {
+fn read_claim(reader: &mut Reader<'_>, whole: &Bytes) -> Result<ReceivedClaim, Malformed> {
     let node = NodeId(reader.u64()?);
     let flags = reader.u8()?;
     let version = read_version(reader)?;
@@ -228,7 +228,7 @@ fn read_told(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Told, Malformed> 
         let length = usize::from(reader.u16()?);
         Some(whole.slice_ref(reader.bytes(length)?))
     };
-    Ok(Told { claim, description })
+    Ok(ReceivedClaim { claim, description })
 }
 
 const fn state_byte(state: Liveness) -> u8 {
@@ -269,8 +269,8 @@ const CLAIM_BYTES_MIN: usize = 8 + 1 + 1 + 8 + 8;
 pub(crate) const BYTES_MAX: usize = 64 * 1024;
 /// Most descriptions requested in one message.
 pub(crate) const WANT_COUNT_MAX: usize = 256;
-/// Highest accepted incarnation. The space above it leaves space for all refutations that a member
-/// can make.
+/// Highest accepted incarnation. It is far below the largest `u64`, so that raising it cannot
+/// overflow.
 pub(crate) const INCARNATION_MAX: u64 = 1 << 62;
 
 #[cfg(test)]

@@ -1,10 +1,15 @@
-//! This node's claim about itself, and its responses to other members' claims about it.
+//! This node's claim about itself, and its refutations of other members' claims about it (SWIM
+//! §4.2).
 //!
-//! Shape: the incarnation starts at 0 in every process and is not stored. If another member claims
-//! something wrong about this node, the node responds with a higher incarnation. A claim with
-//! another boot nonce is left over from an earlier process of this node. The response to it is
-//! higher by `LIFE`, so that no other claim of that process can exceed it. If a claim with that
-//! nonce still does, it is not left over: another live process uses this node's id.
+//! If another member claims something wrong about this node, such as "suspect at incarnation 4",
+//! the node raises its incarnation to 5 and spreads that it is alive.
+//!
+//! The incarnation is not stored, and starts at 0 in every process. So after a restart, the others
+//! still believe claims about the previous process, with higher incarnations. The node recognizes
+//! them by their *boot nonce*, a random number of each process. It refutes them with a jump of
+//! `RESTART_STEP`, which no remaining claim about that process can exceed. If one with that nonce
+//! still does, the process is alive and refuting, too: two processes use this node's id.
+//!
 //! Invariants: the incarnation never falls; below `INCARNATION_MAX`, each description has its own
 //! one.
 
@@ -22,22 +27,24 @@ pub(crate) struct Own {
     state: Liveness,
     incarnation: u64,
     /// Other boot nonces seen under this id.
-    lives: Vec<Life>,
+    other_processes: Vec<OtherProcess>,
 }
 
 /// Another process, ended or live, that used this node's id.
 #[derive(Debug)]
-struct Life {
+struct OtherProcess {
     boot_nonce: u64,
+    /// The incarnation with which this node has last refuted a claim about it.
     refuted_with: u64,
+    /// Whether it has proved to be alive.
     is_cloned: bool,
 }
 
-/// Result of hearing a claim about this node.
+/// How this node has reacted to a claim about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Echo {
+pub(crate) enum Rebuttal {
     /// The claim is this node's own, or outdated.
-    Known,
+    Unneeded,
     /// The claim was wrong. This node has a higher incarnation now, which others must hear.
     Refuted,
     /// Like `Refuted`, and the claim said that this process is suspect or down.
@@ -50,7 +57,13 @@ impl Own {
     pub(crate) fn new(member: Member) -> Self {
         let member = member.within_limits();
         let description = DescriptionBytes::of(&member);
-        Self { member, description, state: Liveness::Alive, incarnation: 0, lives: Vec::new() }
+        Self {
+            member,
+            description,
+            state: Liveness::Alive,
+            incarnation: 0,
+            other_processes: Vec::new(),
+        }
     }
 
     pub(crate) const fn member(&self) -> &Member {
@@ -99,38 +112,42 @@ impl Own {
     }
 
     /// Handles another member's claim about this node. After leaving, a node refutes nothing.
-    pub(crate) fn hear(&mut self, claim: &Claim) -> Echo {
+    pub(crate) fn hear(&mut self, claim: &Claim) -> Rebuttal {
         let heard = claim.version;
         if heard.incarnation < self.incarnation || self.has_left() {
-            return Echo::Known;
+            return Rebuttal::Unneeded;
         }
         if heard.boot_nonce != self.member.boot_nonce {
-            return self.hear_other_life(claim);
+            return self.hear_of_other_process(claim);
         }
         if *claim == self.claim() {
-            return Echo::Known;
+            return Rebuttal::Unneeded;
         }
         self.refute(heard.incarnation, 1);
-        if claim.state == Liveness::Alive { Echo::Refuted } else { Echo::Doubted }
+        if claim.state == Liveness::Alive { Rebuttal::Refuted } else { Rebuttal::Doubted }
     }
 
-    fn hear_other_life(&mut self, claim: &Claim) -> Echo {
+    fn hear_of_other_process(&mut self, claim: &Claim) -> Rebuttal {
         let Version { incarnation, boot_nonce, .. } = claim.version;
-        self.refute(incarnation, LIFE);
+        self.refute(incarnation, RESTART_STEP);
         let refuted_with = self.incarnation;
-        let Some(life) = self.lives.iter_mut().find(|life| life.boot_nonce == boot_nonce) else {
+        let Some(process) =
+            self.other_processes.iter_mut().find(|process| process.boot_nonce == boot_nonce)
+        else {
             // Drop the oldest entry: other members are least likely to mention it again.
-            if self.lives.len() == LIVES_COUNT_MAX {
-                self.lives.remove(0);
+            if self.other_processes.len() == OTHER_PROCESSES_MAX {
+                self.other_processes.remove(0);
             }
-            self.lives.push(Life { boot_nonce, refuted_with, is_cloned: false });
-            return Echo::Refuted;
+            self.other_processes.push(OtherProcess { boot_nonce, refuted_with, is_cloned: false });
+            return Rebuttal::Refuted;
         };
-        let speaks_again = claim.state == Liveness::Alive && incarnation > life.refuted_with;
-        let is_first_sign = speaks_again && !life.is_cloned;
-        life.is_cloned |= speaks_again;
-        life.refuted_with = refuted_with;
-        if is_first_sign { Echo::Cloned { boot_nonce } } else { Echo::Refuted }
+
+        // Only the process itself can have raised its incarnation above this node's refutation.
+        let has_refuted = claim.state == Liveness::Alive && incarnation > process.refuted_with;
+        let is_first_sign = has_refuted && !process.is_cloned;
+        process.is_cloned |= has_refuted;
+        process.refuted_with = refuted_with;
+        if is_first_sign { Rebuttal::Cloned { boot_nonce } } else { Rebuttal::Refuted }
     }
 
     /// Raises the incarnation above one that was heard. At the highest incarnation of the format
@@ -140,10 +157,11 @@ impl Own {
     }
 }
 
-/// More incarnations than a process uses in twelve days with a new description every second.
-const LIFE: u64 = 1 << 20;
+/// How far the incarnation jumps past that of another process: more than a process uses in twelve
+/// days with a new description every second.
+const RESTART_STEP: u64 = 1 << 20;
 /// Number of other processes remembered.
-const LIVES_COUNT_MAX: usize = 16;
+const OTHER_PROCESSES_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -159,19 +177,25 @@ mod tests {
     fn a_doubt_about_this_incarnation_is_refuted_with_the_next_and_an_old_one_is_ignored() {
         let mut own = Own::new(member(1));
         let doubt = Claim::suspect(NodeId(1), own.claim().version, NodeId(2));
-        assert_eq!((own.hear(&doubt), own.claim().version.incarnation), (Echo::Doubted, 1));
-        assert_eq!((own.hear(&doubt), own.claim().version.incarnation), (Echo::Known, 1));
-        assert_eq!(own.hear(&own.claim()), Echo::Known);
+        assert_eq!((own.hear(&doubt), own.claim().version.incarnation), (Rebuttal::Doubted, 1));
+        assert_eq!((own.hear(&doubt), own.claim().version.incarnation), (Rebuttal::Unneeded, 1));
+        assert_eq!(own.hear(&own.claim()), Rebuttal::Unneeded);
     }
 
     #[test]
     fn an_earlier_process_is_refuted_once_and_its_later_claims_are_ignored() {
         let mut own = Own::new(member(1));
         let before = said(&own, Liveness::Down, 5, 99);
-        assert_eq!((own.hear(&before), own.claim().version.incarnation), (Echo::Refuted, 5 + LIFE));
+        assert_eq!(
+            (own.hear(&before), own.claim().version.incarnation),
+            (Rebuttal::Refuted, 5 + RESTART_STEP)
+        );
         // Later news of the earlier process, which reaches this node after the older news.
         let later = said(&own, Liveness::Alive, 900, 99);
-        assert_eq!((own.hear(&later), own.claim().version.incarnation), (Echo::Known, 5 + LIFE));
+        assert_eq!(
+            (own.hear(&later), own.claim().version.incarnation),
+            (Rebuttal::Unneeded, 5 + RESTART_STEP)
+        );
     }
 
     #[test]
@@ -183,8 +207,8 @@ mod tests {
             told.extend([one.hear(&other.claim()), other.hear(&one.claim())]);
         }
         let signs: Vec<_> =
-            told.into_iter().filter(|echo| matches!(echo, Echo::Cloned { .. })).collect();
-        assert_eq!(signs, [Echo::Cloned { boot_nonce: 2 }, Echo::Cloned { boot_nonce: 1 }]);
+            told.into_iter().filter(|echo| matches!(echo, Rebuttal::Cloned { .. })).collect();
+        assert_eq!(signs, [Rebuttal::Cloned { boot_nonce: 2 }, Rebuttal::Cloned { boot_nonce: 1 }]);
     }
 
     #[test]
@@ -200,7 +224,7 @@ mod tests {
         let mut own = Own::new(member(1));
         own.leave();
         let doubt = said(&own, Liveness::Down, 3, 1);
-        assert_eq!((own.hear(&doubt), own.claim().state), (Echo::Known, Liveness::Left));
+        assert_eq!((own.hear(&doubt), own.claim().state), (Rebuttal::Unneeded, Liveness::Left));
     }
 
     #[test]

@@ -1,9 +1,19 @@
-//! Probes: which member to probe next, and the probes in flight for this node and for others.
+//! The bookkeeping of probes: which member to probe next, and the probes in flight for this node
+//! and for others. `gossip/probing.rs` sends their messages.
 //!
-//! Source: SWIM §4.1, §4.3 (round robin in random order: every member is probed once in so many
-//! periods); Lifeguard §IV-A (nacks). Invariants: a new member joins the round at a random place;
-//! one probe per target at a time; only the target and the members asked to help can respond to a
-//! probe; at most `RELAYS_COUNT_MAX` probes for others.
+//! ```text
+//!             no ack within                 no ack by the
+//!   begin     the probe timeout             end of the period
+//!  ------> Direct ------------> Indirect ---------------------> failed
+//!             |                    |
+//!             +--------------------+---> an ack, direct or through a helper: succeeded
+//! ```
+//!
+//! Members are probed round robin, in an order that is shuffled for each round (SWIM §4.3). With a
+//! random choice in each period, a dead member could go unprobed for any length of time.
+//!
+//! Invariants: a new member joins the round at a random place; one probe per target at a time; only
+//! the target and the helpers can respond to a probe; at most `RELAYS_COUNT_MAX` probes for others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -19,12 +29,19 @@ use crate::random;
 pub(crate) struct Probe {
     pub(crate) target: NodeId,
     begun: Instant,
-    /// When to ask other members to probe too; `None` once they were asked.
-    pub(crate) indirect_at: Option<Instant>,
+    stage: ProbeStage,
     /// Without an ack by this time the probe has failed.
     pub(crate) end: Instant,
     /// Members asked to probe too, and whether each sent a nack, which proves that it is reachable.
     pub(crate) helpers: BTreeMap<NodeId, bool>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum ProbeStage {
+    /// Only the target was pinged. Helpers are asked if it has not responded by `until`.
+    Direct { until: Instant },
+    /// Helpers were asked to ping it, too.
+    Indirect,
 }
 
 /// One probe on behalf of another node.
@@ -54,7 +71,9 @@ pub(crate) enum Acked {
 /// The round of members and all open probes.
 #[derive(Debug)]
 pub(crate) struct Probes {
+    /// This node's probes, by the sequence number that their acks repeat.
     own: BTreeMap<u32, Probe>,
+    /// The probes in which this node is a helper, by the sequence number of its own ping.
     relays: BTreeMap<u32, Relay>,
     /// Members to probe before the round continues.
     first: VecDeque<NodeId>,
@@ -81,6 +100,7 @@ impl Probes {
     pub(crate) fn join(&mut self, rng: &mut ChaCha8Rng, node: NodeId) {
         let place = random::below(rng, self.round.len() + 1);
         self.round.insert(place, node);
+        // Keep pointing at the member that was next.
         self.place += usize::from(place < self.place);
     }
 
@@ -147,10 +167,8 @@ impl Probes {
         end: Instant,
     ) -> u32 {
         let sequence = self.next_sequence();
-        self.own.insert(
-            sequence,
-            Probe { target, begun, indirect_at: Some(indirect_at), end, helpers: BTreeMap::new() },
-        );
+        let stage = ProbeStage::Direct { until: indirect_at };
+        self.own.insert(sequence, Probe { target, begun, stage, end, helpers: BTreeMap::new() });
         sequence
     }
 
@@ -185,10 +203,10 @@ impl Probes {
 
     /// Notes that a member that was asked to help is reachable.
     pub(crate) fn nack(&mut self, from: NodeId, sequence: u32) {
-        if let Some(is_there) =
+        if let Some(has_nacked) =
             self.own.get_mut(&sequence).and_then(|probe| probe.helpers.get_mut(&from))
         {
-            *is_there = true;
+            *has_nacked = true;
         }
     }
 
@@ -196,8 +214,8 @@ impl Probes {
     pub(crate) fn due_for_indirect(&mut self, now: Instant) -> Vec<(u32, NodeId)> {
         let mut due = Vec::new();
         for (sequence, probe) in &mut self.own {
-            if probe.indirect_at.is_some_and(|at| at <= now) {
-                probe.indirect_at = None;
+            if matches!(probe.stage, ProbeStage::Direct { until } if until <= now) {
+                probe.stage = ProbeStage::Indirect;
                 due.push((*sequence, probe.target));
             }
         }
@@ -220,17 +238,20 @@ impl Probes {
     /// others.
     pub(crate) fn due_nacks(&mut self, now: Instant) -> Vec<Relay> {
         self.relays.retain(|_, relay| relay.end > now);
-        let due =
-            self.relays.values_mut().filter(|relay| relay.nack_at.is_some_and(|at| at <= now));
-        due.map(|relay| {
-            relay.nack_at = None;
-            *relay
-        })
-        .collect()
+        let mut due = Vec::new();
+        for relay in self.relays.values_mut() {
+            if relay.nack_at.take_if(|at| *at <= now).is_some() {
+                due.push(*relay);
+            }
+        }
+        due
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let own = self.own.values().map(|probe| probe.indirect_at.unwrap_or(probe.end));
+        let own = self.own.values().map(|probe| match probe.stage {
+            ProbeStage::Direct { until } => until,
+            ProbeStage::Indirect => probe.end,
+        });
         let relays = self.relays.values().map(|relay| relay.nack_at.unwrap_or(relay.end));
         own.chain(relays).min()
     }

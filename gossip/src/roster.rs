@@ -1,4 +1,5 @@
-//! The other members: their descriptions, the claims believed of them, and transport data.
+//! The member list: for each other member its description, the claim that this node believes, and
+//! measurements of the path to it.
 //!
 //! Invariants: at most `MEMBERS_COUNT_MAX` members; each has a description; a forgotten member
 //! returns only with an alive claim that it sends itself, or that is newer than the one known when
@@ -29,7 +30,7 @@ pub(crate) struct Record {
     /// so it must be told.
     pub(crate) is_outdated: bool,
     /// The member sent a packet or was met, so it is not just another member's invention.
-    has_spoken: bool,
+    was_in_contact: bool,
     /// Largest datagram that the path to the member takes.
     packet_bytes: usize,
     /// Smoothed time to respond to a probe; `None` before the first response.
@@ -106,7 +107,7 @@ impl Roster {
 
     /// Returns whether a claim about an unknown member is only left over from a member that was
     /// forgotten.
-    pub(crate) fn is_echo(&self, claim: &Claim) -> bool {
+    pub(crate) fn is_about_forgotten(&self, claim: &Claim) -> bool {
         self.forgotten.get(&claim.node).is_some_and(|known| {
             let is_newer = claim.version.boot_nonce != known.boot_nonce
                 || claim.version.incarnation > known.incarnation;
@@ -115,7 +116,7 @@ impl Roster {
     }
 
     /// Lets claims about a forgotten member count again.
-    pub(crate) fn recall(&mut self, node: NodeId) {
+    pub(crate) fn unforget(&mut self, node: NodeId) {
         self.forgotten.remove(&node);
     }
 
@@ -131,7 +132,7 @@ impl Roster {
             description,
             claim,
             is_outdated: false,
-            has_spoken: false,
+            was_in_contact: false,
             packet_bytes: PACKET_BYTES_DEFAULT,
             round_trip: None,
             shortest_trip: None,
@@ -141,20 +142,21 @@ impl Roster {
         true
     }
 
-    /// Returns, when the list is full, a member that is down or left and never sent anything. It
-    /// can make way for a real one.
-    pub(crate) fn idle(&self) -> Option<NodeId> {
-        let is_full = self.records.len() >= MEMBERS_COUNT_MAX;
-        let mut idle = self
-            .iter()
-            .filter(|record| is_full && !record.has_spoken && !record.claim.state.is_live());
-        idle.next().map(|record| record.claim.node)
+    /// Returns a member that can make way for a new one, if the list is full: one that is down or
+    /// has left, and is known only from rumours.
+    pub(crate) fn evictable(&self) -> Option<NodeId> {
+        if self.records.len() < MEMBERS_COUNT_MAX {
+            return None;
+        }
+        let is_evictable =
+            |record: &&Record| !record.was_in_contact && !record.claim.state.is_live();
+        self.iter().find(is_evictable).map(|record| record.claim.node)
     }
 
     /// Notes that the member itself sent something.
-    pub(crate) fn spoke(&mut self, node: NodeId) {
+    pub(crate) fn note_contact(&mut self, node: NodeId) {
         if let Some(record) = self.records.get_mut(&node) {
-            record.has_spoken = true;
+            record.was_in_contact = true;
         }
     }
 
@@ -210,6 +212,8 @@ impl Roster {
                 hash.update(&number.to_be_bytes());
             }
         };
+
+        // Hash this node's own claim in its place by id, so that all members use the same order.
         let before = self.records.range(..own.node);
         let after = self.records.range(own.node..);
         for (_, record) in before {

@@ -1,9 +1,23 @@
-//! Suspicion: how long a suspect may refute before it is down.
+//! Suspicion: how long a suspect may refute before it is declared down.
 //!
-//! Shape: `timeout = max - (max - min) * ln(c + 1) / ln(k + 1)`, c = independent confirmations
-//! (0..=k), `min = alpha * max(1, log10(n))` periods, `max = beta * min`; k is at most the number
-//! of members that could confirm. Without LHA-Suspicion the timeout is `min`. Source: Lifeguard
-//! §IV-B; memberlist `suspicion.go`.
+//! SWIM (§4.2) uses a fixed timeout. A short one lets a single overloaded node declare healthy
+//! members down; a long one delays the detection of real failures. Lifeguard (§IV-B) starts with a
+//! long timeout, and shortens it each time that another member *confirms* the suspicion by a failed
+//! probe of its own. A dead member is soon suspected by many, a wrongly accused one by few.
+//!
+//! ```text
+//! timeout = max - (max - min) * ln(c + 1) / ln(k + 1)
+//!
+//! c   = confirmations so far, at most k
+//! min = alpha * max(1, log10(members)) probe periods
+//! max = beta * min
+//! ```
+//!
+//! With the defaults and five to ten members, the timeout is 24 s without confirmations, 14 s with
+//! one, about 8 s with two, and 4 s with three. It grows with the cluster, because a refutation
+//! needs longer to spread. Without this part of Lifeguard, it is always `min`. See also
+//! memberlist's `suspicion.go`.
+//!
 //! Invariants: the deadline of a suspicion never moves later; one member confirms only once.
 
 use std::time::Duration;
@@ -19,6 +33,7 @@ pub(crate) struct Suspicion {
     since: Instant,
     min: Duration,
     max: Duration,
+    /// The k of the formula. It is at most the number of members that could confirm.
     confirmations_max: usize,
     /// Members that suspect it: the first one, then those that confirmed.
     by: Vec<NodeId>,
@@ -53,6 +68,7 @@ impl Suspicion {
     /// Returns when the suspect counts as down unless it refutes.
     pub(crate) fn deadline(&self) -> Instant {
         let confirmations = self.by.len() - 1;
+        // This includes k = 0, in a cluster of two, where the formula would divide by zero.
         if confirmations >= self.confirmations_max {
             return self.since + self.min;
         }

@@ -1,10 +1,16 @@
-//! Applies received claims to the member list.
+//! Applies received claims to the member list, and turns suspicions into verdicts (SWIM §4.2).
 //!
-//! Shape: every received claim about a member goes through `hear`, in any kind of message.
-//! Source: SWIM §4.2.
-//! Invariants: a claim changes the list only if it wins over the believed one; a member is reported
-//! up only together with its current description. "Down" in another member's whole list leads to a
-//! probe, not to a verdict, because after a partition each side believes the other one down.
+//! Every claim goes through `hear`, whatever message brought it, and so do this node's own
+//! suspicions. The plain rule is short: if the claim wins over the believed one (`crate::claim`),
+//! believe it and pass it on. If it repeats a known suspicion, count it as a confirmation.
+//!
+//! There are two exceptions:
+//!
+//! - "Down" in another member's whole list leads to a probe, and is not believed. After a network
+//!   partition each side believes the other one down, and the first comparison of lists would
+//!   otherwise declare healthy members down on both sides.
+//! - A member is reported up only together with its current description, because the host needs its
+//!   addresses.
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
@@ -12,14 +18,14 @@ use shoal_protocol::time::Instant;
 use super::Gossip;
 use crate::claim::Claim;
 use crate::member::Liveness;
-use crate::message::{Body, Description, Told};
+use crate::message::{Body, Description, ReceivedClaim};
 use crate::output::Output;
-use crate::own::Echo;
+use crate::own::Rebuttal;
 use crate::suspicion::Suspicion;
 
 /// How a claim reached this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum ClaimSource {
     /// The member itself said it.
     Direct,
     /// Another member passed it on as news.
@@ -28,39 +34,50 @@ pub(super) enum Way {
     PushPull,
 }
 
-impl From<Claim> for Told {
+impl From<Claim> for ReceivedClaim {
     fn from(claim: Claim) -> Self {
         Self { claim, description: None }
     }
 }
 
 impl Gossip {
-    /// Applies one claim: believes it if it wins, fetches the member's description if it is
-    /// missing, and notes whether the member must be told what is believed of it.
-    pub(super) fn hear(&mut self, now: Instant, told: Told, way: Way, out: &mut Vec<Output>) {
-        let claim = told.claim;
+    /// Applies one claim.
+    pub(super) fn hear(
+        &mut self,
+        now: Instant,
+        received: ReceivedClaim,
+        source: ClaimSource,
+        out: &mut Vec<Output>,
+    ) {
+        let claim = received.claim;
         if claim.node == self.own.node() {
             return self.hear_of_own(now, &claim, out);
         }
         let Some(record) = self.roster.find(claim.node) else {
-            return self.hear_of_unknown(now, told, way, out);
+            return self.hear_of_unknown(now, received, source, out);
         };
-
         let believed = record.claim;
-        let is_described = record.describes(claim.version);
-        let description = if is_described { None } else { self.description(&told) };
-        let lacks = !is_described && description.is_none();
+        let wins = claim.overrides(&believed);
+        let is_same_version = claim.version == believed.version;
 
-        if claim.overrides(&believed) {
-            let rises = claim.state.is_live() && !believed.state.is_live();
-            if way == Way::PushPull && claim.state == Liveness::Down && believed.state.is_live() {
+        // The claim names a description by its digest. Usually this node has that one already.
+        let is_described = record.describes(claim.version);
+        let description = if is_described { None } else { self.description(&received) };
+        let lacks_description = !is_described && description.is_none();
+
+        if wins {
+            let goes_down = believed.state.is_live() && claim.state == Liveness::Down;
+            let comes_back = !believed.state.is_live() && claim.state.is_live();
+            if goes_down && source == ClaimSource::PushPull {
+                // The verdict may date from a partition that has ended. Check it instead.
                 self.probes.hurry(claim.node);
-            // A member is reported up only with its description. Until that arrives, the old claim
-            // stays.
-            } else if !(lacks && rises) {
+            } else if comes_back && lacks_description {
+                // The old claim stays until the description arrives. It is requested below.
+            } else {
                 self.believe(now, claim, description, out);
             }
-        } else if claim.version == believed.version {
+        } else if is_same_version {
+            // The claim is no news, but it can bring a description, or confirm a suspicion.
             if let Some(description) = description {
                 self.take_description(claim.node, description, out);
             }
@@ -69,27 +86,30 @@ impl Gossip {
             }
         }
 
-        let is_current = claim.overrides(&believed) || claim.version == believed.version;
-        if lacks && is_current && claim.state.is_live() {
+        if lacks_description && (wins || is_same_version) && claim.state.is_live() {
             self.wanted.add(now, claim.node, self.config.probe_timeout);
         }
 
-        let is_stale = !claim.overrides(&believed) && believed.state == Liveness::Down;
-        if is_stale && way == Way::PushPull && claim.state.is_live() {
-            // The member may be alive on the other side of a partition that has ended. The ping
-            // first tells it that it is believed down here, so that it can refute.
-            let sequence = self.probes.next_sequence();
-            self.send(claim.node, &Body::Ping { sequence }, out);
-        }
-
-        if way == Way::Direct
-            && let Some(record) = self.roster.find_mut(claim.node)
-        {
-            record.is_outdated = record.claim.version != claim.version;
+        match source {
+            ClaimSource::Rumour => {}
+            // A member that has restarted may know less about itself than this node does.
+            ClaimSource::Direct => {
+                if let Some(record) = self.roster.find_mut(claim.node) {
+                    record.is_outdated = record.claim.version != claim.version;
+                }
+            }
+            // The member is down here, but alive on the other side of a partition that has ended. A
+            // ping tells it that it is believed down, so that it can refute.
+            ClaimSource::PushPull => {
+                if !wins && believed.state == Liveness::Down && claim.state.is_live() {
+                    let sequence = self.probes.next_sequence();
+                    self.send(claim.node, &Body::Ping { sequence }, out);
+                }
+            }
         }
     }
 
-    /// Replaces the believed claim by a winning one.
+    /// Replaces the believed claim by a winning one, and queues it to be passed on.
     fn believe(
         &mut self,
         now: Instant,
@@ -102,13 +122,19 @@ impl Gossip {
         if let Some(record) = self.roster.find_mut(claim.node) {
             let before = record.claim.state;
             record.claim = claim;
-            self.settle(now, before, &claim, out);
+            self.on_claim_changed(now, before, &claim, out);
             self.broadcasts.add(claim.node, is_new);
         }
     }
 
     /// Starts or ends a suspicion, and reports the change from state `before`.
-    fn settle(&mut self, now: Instant, before: Liveness, claim: &Claim, out: &mut Vec<Output>) {
+    fn on_claim_changed(
+        &mut self,
+        now: Instant,
+        before: Liveness,
+        claim: &Claim,
+        out: &mut Vec<Output>,
+    ) {
         match claim.suspected_by {
             Some(by) => {
                 let suspicion = Suspicion::new(&self.config, self.members_count(), now, by);
@@ -132,9 +158,10 @@ impl Gossip {
     fn hear_of_own(&mut self, now: Instant, claim: &Claim, out: &mut Vec<Output>) {
         let own = self.own.node();
         match self.own.hear(claim) {
-            Echo::Known => {}
-            Echo::Refuted => self.broadcasts.add(own, true),
-            Echo::Doubted => {
+            Rebuttal::Unneeded => {}
+            Rebuttal::Refuted => self.broadcasts.add(own, true),
+            // Another member has missed this node's acks, which may well be this node's fault.
+            Rebuttal::Doubted => {
                 self.health.worsen(1);
                 self.broadcasts.add(own, false);
                 if claim.state == Liveness::Down {
@@ -144,7 +171,7 @@ impl Gossip {
                         self.timers.push_pull.min(now + self.config.probe_timeout);
                 }
             }
-            Echo::Cloned { boot_nonce } => {
+            Rebuttal::Cloned { boot_nonce } => {
                 self.broadcasts.add(own, true);
                 out.push(Output::Cloned { boot_nonce });
             }
@@ -153,18 +180,24 @@ impl Gossip {
 
     /// Handles a claim about a member that is not in the list. The member is added once its
     /// description is here.
-    fn hear_of_unknown(&mut self, now: Instant, told: Told, way: Way, out: &mut Vec<Output>) {
-        // A member that was wrongly believed down may never have heard of that, and so has nothing
-        // to refute.
-        if way == Way::Direct && told.claim.state == Liveness::Alive {
-            self.roster.recall(told.claim.node);
+    fn hear_of_unknown(
+        &mut self,
+        now: Instant,
+        received: ReceivedClaim,
+        source: ClaimSource,
+        out: &mut Vec<Output>,
+    ) {
+        // A forgotten member that speaks for itself is accepted even without a higher incarnation.
+        // It may never have heard that it was believed down, and so had no reason to raise it.
+        if source == ClaimSource::Direct && received.claim.state == Liveness::Alive {
+            self.roster.unforget(received.claim.node);
         }
-        if self.roster.is_echo(&told.claim) {
+        if self.roster.is_about_forgotten(&received.claim) {
             return;
         }
-        match self.description(&told) {
-            Some(description) => self.add(now, told.claim, description, out),
-            None => self.wanted.add(now, told.claim.node, self.config.probe_timeout),
+        match self.description(&received) {
+            Some(description) => self.add(now, received.claim, description, out),
+            None => self.wanted.add(now, received.claim.node, self.config.probe_timeout),
         }
     }
 
@@ -184,14 +217,14 @@ impl Gossip {
         self.probes.join(&mut self.rng, claim.node);
         out.push(Output::Changed(claim.node));
         // A member that is not in the list counts as down, so `Up` is reported.
-        self.settle(now, Liveness::Down, &claim, out);
+        self.on_claim_changed(now, Liveness::Down, &claim, out);
         self.broadcasts.add(claim.node, true);
     }
 
     /// Finds the description that a claim names: the known one if the digest is equal (also after a
     /// restart of the member), else the received one if it is valid.
-    fn description(&mut self, told: &Told) -> Option<Description> {
-        let claim = &told.claim;
+    fn description(&mut self, received: &ReceivedClaim) -> Option<Description> {
+        let claim = &received.claim;
         if let Some(record) = self.roster.find(claim.node)
             && record.description.digest() == claim.version.digest
         {
@@ -199,7 +232,7 @@ impl Gossip {
             member.boot_nonce = claim.version.boot_nonce;
             return Some(Description { member, bytes: record.description.clone() });
         }
-        match Description::decode(claim.node, claim.version, told.description.as_ref()?) {
+        match Description::decode(claim.node, claim.version, received.description.as_ref()?) {
             Ok(description) => Some(description),
             Err(why) => {
                 self.count_malformed(why);
@@ -223,7 +256,8 @@ impl Gossip {
         is_new
     }
 
-    /// Counts another member's suspicion of a suspect. The first few confirmations are passed on.
+    /// Counts another member's suspicion of a suspect, which shortens the timeout (Lifeguard
+    /// §IV-B). The first few confirmations are passed on, so that the timeout shortens everywhere.
     fn confirm(&mut self, node: NodeId, by: NodeId) {
         if let Some(suspicion) = self.suspicions.get_mut(&node)
             && suspicion.confirm(by)
@@ -238,15 +272,15 @@ impl Gossip {
     pub(super) fn suspect(&mut self, now: Instant, node: NodeId, out: &mut Vec<Output>) {
         if let Some(record) = self.roster.find(node).filter(|record| record.claim.state.is_live()) {
             let claim = Claim::suspect(node, record.claim.version, self.own.node());
-            self.hear(now, claim.into(), Way::Rumour, out);
+            self.hear(now, claim.into(), ClaimSource::Rumour, out);
         }
     }
 
     /// Marks suspects as down that did not refute in time.
-    pub(super) fn end_suspicions(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let over = self.suspicions.iter().filter(|(_, suspicion)| suspicion.deadline() <= now);
-        let over: Vec<_> = over.map(|(node, _)| *node).collect();
-        for node in over {
+    pub(super) fn expire_suspicions(&mut self, now: Instant, out: &mut Vec<Output>) {
+        let expired = self.suspicions.iter().filter(|(_, suspicion)| suspicion.deadline() <= now);
+        let expired: Vec<_> = expired.map(|(node, _)| *node).collect();
+        for node in expired {
             if let Some(record) = self.roster.find(node) {
                 let claim = Claim::new(node, Liveness::Down, record.claim.version);
                 self.believe(now, claim, None, out);

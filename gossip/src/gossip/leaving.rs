@@ -38,11 +38,12 @@ impl Gossip {
             self.broadcasts.add(self.own.node(), false);
             self.timers.leaving =
                 Some(Leaving { rounds_left: ROUNDS_COUNT, next: now, is_over: false });
-            self.go_on_leaving(now, out);
+            self.continue_leaving(now, out);
         }
     }
 
-    pub(super) fn go_on_leaving(&mut self, now: Instant, out: &mut Vec<Output>) {
+    /// Sends the next round of the announcement, or reports that it is over.
+    pub(super) fn continue_leaving(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(leaving) = self.timers.leaving.as_mut().filter(|leaving| !leaving.is_over) else {
             return;
         };
@@ -50,6 +51,7 @@ impl Gossip {
             return;
         }
 
+        // After the last round, one more pause gives its packets time to arrive.
         let is_over = leaving.rounds_left == 0;
         leaving.rounds_left = leaving.rounds_left.saturating_sub(1);
         leaving.next = now + ROUND;
@@ -60,11 +62,14 @@ impl Gossip {
         }
 
         let count = self.retransmit_limit() as usize;
-        let told = self.roster.choose(&mut self.rng, count, |claim| claim.state == Liveness::Alive);
-        for to in &told {
+        let receivers =
+            self.roster.choose(&mut self.rng, count, |claim| claim.state == Liveness::Alive);
+        for to in &receivers {
             self.send(*to, &Body::News, out);
         }
-        if told.is_empty() {
+
+        // No member is left to tell, so there is nothing to wait for.
+        if receivers.is_empty() {
             self.timers.leaving = Some(Leaving { rounds_left: 0, next: now, is_over: true });
             out.push(Output::LeaveSpread);
         }

@@ -1,8 +1,22 @@
 //! Failure detection: one direct probe per period, then probes through other members, then
-//! suspicion.
+//! suspicion (SWIM §3.1).
 //!
-//! Source: SWIM §3.1, §4.1; Lifeguard §IV-A. Invariant: a node that slept past several periods
-//! probes once, not in a burst.
+//! ```text
+//!    n1                       helpers (three at random)               n3
+//!    |---- Ping ------------------------------------------------------>|
+//!    |     no Ack within the probe timeout                             |
+//!    |---- PingRequest ---------->|---- Ping ------------------------->|
+//!    |<--- Nack ------------------|     if n3 is still silent          |
+//!    |<--- Ack -------------------|<--- Ack ---------------------------|
+//!    |     no Ack on any path by the end of the period: suspect n3
+//! ```
+//!
+//! The helpers tell a dead member from a bad link to it. The `Nack` is Lifeguard's addition
+//! (§IV-A). It means "I am here, but n3 does not respond to me either". If not even the nacks
+//! arrive, the fault is probably n1's own, so n1 doubts its own health and slows its probes down.
+//!
+//! `crate::probe` keeps the probes in flight.
+//! Invariant: a node that slept past several periods probes once, not in a burst.
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
@@ -11,7 +25,7 @@ use super::Gossip;
 use crate::member::Liveness;
 use crate::message::Body;
 use crate::output::Output;
-use crate::probe::{Acked, Relay, nack_after};
+use crate::probe::{Acked, Probe, Relay, nack_after};
 
 /// A request of `origin` to probe `target` for it.
 #[derive(Clone, Copy, Debug)]
@@ -28,25 +42,29 @@ impl Gossip {
             return;
         }
         self.timers.probe = now + self.health.scale(self.config.probe_period);
-        let live = |node| self.roster.liveness(node).is_live() && !self.probes.is_probed(node);
-        let live: Vec<_> =
-            self.roster.iter().map(|record| record.claim.node).filter(|node| live(*node)).collect();
-        let target = self.probes.next(&mut self.rng, |node| live.binary_search(&node).is_ok());
-        if let Some(target) = target {
+
+        // The roster is ordered by id, so this list can be searched.
+        let members = self.roster.iter().map(|record| record.claim.node);
+        let candidates: Vec<_> = members.filter(|node| self.can_probe(*node)).collect();
+        let is_candidate = |node| candidates.binary_search(&node).is_ok();
+        if let Some(target) = self.probes.next(&mut self.rng, is_candidate) {
             self.probe(now, target, out);
         }
     }
 
-    /// Probes a member at once after a connection to it was lost.
+    /// Probes a member at once after a connection to it was lost, instead of waiting for its turn.
     pub(super) fn lost(&mut self, now: Instant, node: NodeId, out: &mut Vec<Output>) {
-        if self.roster.liveness(node).is_live()
-            && !self.probes.is_probed(node)
-            && !self.own.has_left()
-        {
+        if self.can_probe(node) && !self.own.has_left() {
             self.probe(now, node, out);
         }
     }
 
+    /// Returns whether a member is alive or suspect, and has no probe in flight.
+    fn can_probe(&self, node: NodeId) -> bool {
+        self.roster.liveness(node).is_live() && !self.probes.is_probed(node)
+    }
+
+    /// Pings a member. Both timeouts are longer while this node doubts its own health.
     fn probe(&mut self, now: Instant, target: NodeId, out: &mut Vec<Output>) {
         let indirect_at = now + self.health.scale(self.config.probe_timeout);
         let end = now + self.health.scale(self.config.probe_period);
@@ -57,31 +75,42 @@ impl Gossip {
         self.send(target, &Body::Ping { sequence }, out);
     }
 
-    /// Handles timeouts: sends nacks for relayed probes, asks other members to help with those that
-    /// get no ack, and suspects targets that no prober reached.
-    pub(super) fn end_probes(&mut self, now: Instant, out: &mut Vec<Output>) {
+    /// Handles the timeouts of probes.
+    pub(super) fn expire_probes(&mut self, now: Instant, out: &mut Vec<Output>) {
+        // As a helper: tell the node that asked that its target is silent.
         for relay in self.probes.due_nacks(now) {
             self.send(relay.origin, &Body::Nack { sequence: relay.origin_sequence }, out);
         }
+
+        // The direct ping has had no ack. Try through other members.
         for (sequence, target) in self.probes.due_for_indirect(now) {
-            let others = self.roster.choose(&mut self.rng, self.config.indirect_count, |claim| {
+            let helpers = self.roster.choose(&mut self.rng, self.config.indirect_count, |claim| {
                 claim.state == Liveness::Alive && claim.node != target
             });
-            self.probes.note_indirect(sequence, &others);
-            for other in others {
-                self.send(other, &Body::PingRequest { sequence, target }, out);
+            self.probes.note_indirect(sequence, &helpers);
+            for helper in helpers {
+                self.send(helper, &Body::PingRequest { sequence, target }, out);
             }
         }
+
+        // No ack has come on any path.
         for probe in self.probes.failed(now) {
-            let silent_count = probe.helpers.values().filter(|is_there| !**is_there).count() as u32;
-            let counts_nacks = self.config.lifeguard.nack && !probe.helpers.is_empty();
-            self.health.worsen(if counts_nacks { silent_count } else { 1 });
+            self.health.worsen(self.own_fault_in(&probe));
             self.suspect(now, probe.target, out);
         }
     }
 
+    /// Returns how much a failed probe counts against this node's own health: one for each helper
+    /// that has not even sent a nack. If all have, the fault is the target's alone.
+    fn own_fault_in(&self, probe: &Probe) -> u32 {
+        if !self.config.lifeguard.nack || probe.helpers.is_empty() {
+            return 1;
+        }
+        probe.helpers.values().filter(|has_nacked| !**has_nacked).count() as u32
+    }
+
     /// Handles an ack: ends the probe, or passes the ack on to the node that asked for it.
-    pub(super) fn acked(
+    pub(super) fn on_ack(
         &mut self,
         now: Instant,
         from: NodeId,
@@ -105,7 +134,8 @@ impl Gossip {
         }
     }
 
-    /// Probes a member for another node, which knows the probe under its own sequence number.
+    /// Acts as a helper: pings a member for another node. The ping gets a sequence number of this
+    /// node, and the ack is passed on under that of the origin.
     pub(super) fn probe_for(&mut self, now: Instant, request: ProbeRequest, out: &mut Vec<Output>) {
         let ProbeRequest { origin, origin_sequence, target } = request;
         if target == self.own.node() {

@@ -1,11 +1,21 @@
-//! Push-pull of whole member lists, and requests for missing descriptions.
+//! Push-pull: the comparison of whole member lists, and requests for missing descriptions.
 //!
-//! Shape: `PushPull` carries a summary. If the receiver's list has another one, it sends `Claims`,
-//! and gets an `NewerClaims` with the claims that win over its own. `Want` asks for missing
-//! descriptions and `Described` brings them. So equal lists cost one small message, however long
-//! they are.
-//! Source: memberlist's push-pull. Invariants: what is asked for is asked for once per probe
-//! timeout; a message is never larger than its limit.
+//! Gossip reaches every member only with high probability, and not at all across a network
+//! partition. So each node now and then compares its list with that of a random member. This is not
+//! in SWIM; it comes from memberlist, which always sends the whole list. Here equal lists cost one
+//! small message:
+//!
+//! ```text
+//!    n1 ---- PushPull: a hash of n1's list ---------------> n2
+//!    n1 <--- Claims: all of n2's, if its hash differs ----- n2
+//!    n1 ---- NewerClaims: those that n2 lacks ------------> n2
+//! ```
+//!
+//! Claims name descriptions only by their digests. `Want` asks for missing ones, and `Described`
+//! brings them.
+//!
+//! Invariants: a description is requested at most once per probe timeout; a message is never larger
+//! than its limit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -70,14 +80,16 @@ impl Gossip {
                 }
             }
             None => {
-                if let Some(idle) = self.roster.idle() {
-                    self.forget(idle, out);
+                // A member on an authenticated connection is real. In a full list, it displaces one
+                // that is known only from rumours.
+                if let Some(evicted) = self.roster.evictable() {
+                    self.forget(evicted, out);
                 }
                 self.add(now, Claim::new(node, Liveness::Alive, version), description, out);
             }
         }
 
-        self.roster.spoke(node);
+        self.roster.note_contact(node);
         self.push_pull(node, out);
     }
 
@@ -90,6 +102,9 @@ impl Gossip {
                 now + self.config.push_pull_period * push_pull_scale(self.roster.live_count() + 1);
             chosen.extend(self.roster.choose(rng, 1, |claim| claim.state == Liveness::Alive));
         }
+
+        // Nothing else contacts members that are down. Without this, the two sides of a partition
+        // could stay apart.
         if self.timers.down_retry <= now {
             let period = self.config.down_retry_period;
             self.timers.down_retry = now + period / 2 + random::time_below(rng, period);
@@ -102,7 +117,7 @@ impl Gossip {
 
     fn push_pull(&self, to: NodeId, out: &mut Vec<Output>) {
         let summary = self.roster.summary(&self.own.claim());
-        message(to, self.draft(to, &Body::PushPull { summary }, BYTES_MAX), out);
+        send_message(to, self.draft(to, &Body::PushPull { summary }, BYTES_MAX), out);
     }
 
     /// Sends all claims if the other side's list has a different summary.
@@ -115,9 +130,9 @@ impl Gossip {
     /// Responds to a whole list with the claims that win over the other side's, or have a different
     /// version. It also sends the members that are alive here and down there: the other side then
     /// probes them, and may find that they are alive.
-    pub(super) fn respond(&self, from: NodeId, theirs: &[Claim], out: &mut Vec<Output>) {
+    pub(super) fn send_newer_claims(&self, from: NodeId, theirs: &[Claim], out: &mut Vec<Output>) {
         let theirs: BTreeMap<_, _> = theirs.iter().map(|claim| (claim.node, claim)).collect();
-        let counts = |mine: &Claim| match theirs.get(&mine.node) {
+        let is_news = |mine: &Claim| match theirs.get(&mine.node) {
             Some(claim) => {
                 let is_other = mine.version != claim.version && !claim.overrides(mine);
                 mine.overrides(claim)
@@ -126,7 +141,7 @@ impl Gossip {
             }
             None => true,
         };
-        self.send_claims(from, &Body::NewerClaims, counts, out);
+        self.send_claims(from, &Body::NewerClaims, is_news, out);
     }
 
     /// Sends the selected claims about other members. All of them fit into one message; the claim
@@ -135,21 +150,21 @@ impl Gossip {
         &self,
         to: NodeId,
         body: &Body,
-        is_told: impl Fn(&Claim) -> bool,
+        is_selected: impl Fn(&Claim) -> bool,
         out: &mut Vec<Output>,
     ) {
         let mut draft = Draft::new(&self.own.claim(), body, BYTES_MAX);
-        for record in self.roster.iter().filter(|record| is_told(&record.claim)) {
+        for record in self.roster.iter().filter(|record| is_selected(&record.claim)) {
             draft.put(&record.claim, None);
         }
-        message(to, draft, out);
+        send_message(to, draft, out);
     }
 
     /// Asks the sender of a message for the descriptions that the message lacked.
-    pub(super) fn want(&mut self, from: NodeId, out: &mut Vec<Output>) {
+    pub(super) fn request_descriptions(&mut self, from: NodeId, out: &mut Vec<Output>) {
         let nodes = std::mem::take(&mut self.wanted.to_request);
         if !nodes.is_empty() {
-            message(from, self.draft(from, &Body::Want { nodes }, BYTES_MAX), out);
+            send_message(from, self.draft(from, &Body::Want { nodes }, BYTES_MAX), out);
         }
     }
 
@@ -165,18 +180,18 @@ impl Gossip {
                 Some(_) | None => continue,
             };
             if !draft.put(&claim, Some(description)) {
-                message(to, std::mem::replace(&mut draft, new()), out);
+                send_message(to, std::mem::replace(&mut draft, new()), out);
                 draft.put(&claim, Some(description));
             }
             is_empty = false;
         }
         if !is_empty {
-            message(to, draft, out);
+            send_message(to, draft, out);
         }
     }
 }
 
-fn message(to: NodeId, draft: Draft, out: &mut Vec<Output>) {
+fn send_message(to: NodeId, draft: Draft, out: &mut Vec<Output>) {
     out.push(Output::Message { to, bytes: draft.finish() });
 }
 

@@ -10,7 +10,7 @@ use shoal_protocol::id::LayoutId;
 
 use super::*;
 use crate::claim::{Claim, Version};
-use crate::message::{BYTES_MAX, DescriptionBytes};
+use crate::message::{BYTES_MAX, DescriptionBytes, Draft};
 use crate::simulation::{Effect, Network, Seen, feed, gossip, member};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -216,7 +216,7 @@ fn told_first(config: &GossipConfig, state: Liveness, incarnation: u64) -> Optio
     let Some(Output::Packet { bytes, .. }) = out.first() else { panic!("{out:?}") };
     let message = Message::decode(NodeId(0), bytes).unwrap();
     assert_eq!(message.body, Body::Ack { sequence: 9 });
-    message.told.first().map(|told| told.claim)
+    message.claims.first().map(|told| told.claim)
 }
 
 #[test]

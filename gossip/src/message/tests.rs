@@ -75,14 +75,14 @@ fn message() -> impl Strategy<Value = (Claim, Body, Vec<(Claim, Option<Member>)>
     })
 }
 
-fn encode(message: &(Claim, Body, Vec<(Claim, Option<Member>)>)) -> (Bytes, Vec<Told>) {
+fn encode(message: &(Claim, Body, Vec<(Claim, Option<Member>)>)) -> (Bytes, Vec<ReceivedClaim>) {
     let (sender, body, told) = message;
     let mut draft = Draft::new(sender, body, BYTES_MAX);
     let mut expected = Vec::new();
     for (claim, member) in told {
         let bytes = member.clone().map(|member| DescriptionBytes::of(&member.within_limits()));
         assert!(draft.put(claim, bytes.as_ref()));
-        expected.push(Told {
+        expected.push(ReceivedClaim {
             claim: *claim,
             description: bytes.map(|bytes| Bytes::copy_from_slice(&bytes)),
         });
@@ -93,8 +93,8 @@ fn encode(message: &(Claim, Body, Vec<(Claim, Option<Member>)>)) -> (Bytes, Vec<
 /// Decodes a message and then each description, as the core does.
 fn read(bytes: &Bytes) {
     if let Ok(message) = Message::decode(NodeId(3), bytes) {
-        assert!(message.told.len() * CLAIM_BYTES_MIN <= bytes.len());
-        for told in message.told {
+        assert!(message.claims.len() * CLAIM_BYTES_MIN <= bytes.len());
+        for told in message.claims {
             if let Some(description) = told.description {
                 let named = digest_of(&description, told.claim.version);
                 if let Ok(description) = Description::decode(told.claim.node, named, &description) {
@@ -116,7 +116,7 @@ proptest! {
     #[test]
     fn an_encoded_message_decodes_to_itself(message in message()) {
         let (bytes, told) = encode(&message);
-        let expected = Message { sender: message.0, body: message.1, told };
+        let expected = Message { sender: message.0, body: message.1, claims: told };
         prop_assert_eq!(Message::decode(NodeId(3), &bytes), Ok(expected));
     }
 
@@ -237,5 +237,5 @@ fn a_draft_takes_only_whole_claims_up_to_its_length() {
     assert!(draft.is_full());
     let bytes = draft.finish();
     assert!(bytes.len() <= 100 && bytes.len() > 100 - CLAIM_BYTES_MIN);
-    assert_eq!(Message::decode(NodeId(3), &bytes).unwrap().told.len(), count);
+    assert_eq!(Message::decode(NodeId(3), &bytes).unwrap().claims.len(), count);
 }

@@ -31,7 +31,7 @@ fn a_list_with_a_live_member_as_down_gets_the_alive_claim_back() {
     let Some(Output::Message { to: NodeId(2), bytes }) = out.first() else { panic!("{out:?}") };
     let response = Message::decode(NodeId(0), bytes).unwrap();
     assert_eq!(response.body, Body::NewerClaims);
-    assert_eq!(response.told, [Claim::new(NodeId(3), Liveness::Alive, version(3, 0)).into()]);
+    assert_eq!(response.claims, [Claim::new(NodeId(3), Liveness::Alive, version(3, 0)).into()]);
 }
 
 #[test]
