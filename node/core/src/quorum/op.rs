@@ -108,11 +108,13 @@ impl Op {
     /// Returns whether replicas may serve the operation before their data directories are
     /// confirmed.
     pub(crate) fn is_relaxed(&self) -> bool {
-        matches!(self, Self::Read(read) if read.is_relaxed)
+        matches!(self, Self::Read(read) if read.is_relaxed())
             || matches!(self, Self::Write(write) if write.is_relaxed)
     }
 
-    /// Returns the keyspace of a watch or a pinned read, if it is a consistent one.
+    /// Returns the keyspace of a watch or a pinned read, if it is a consistent one. Its replicas
+    /// also hold values that Paxos has not decided, so the rows of the response must be confirmed
+    /// first.
     pub(crate) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
         match self {
             Self::Watch(watch) => watch.unconfirmed_keyspace(),
@@ -123,7 +125,7 @@ impl Op {
 
     /// Returns whether this is a read of a backup.
     pub(crate) fn is_pinned(&self) -> bool {
-        matches!(self, Self::Read(read) if read.is_pinned)
+        matches!(self, Self::Read(read) if read.is_pinned())
     }
 
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {

@@ -1,195 +1,165 @@
-//! Quorum read of one object, with read repair: merges the copies of R replicas, and repairs those
-//! that were behind.
+//! Quorum read: merges the copies of R replicas of a key, and repairs those that were behind.
 //!
-//! Shape: a coordinator that is a replica reads its own copy first. It sends the digest of that
-//! copy to the others, which respond with `Same` or their object. A further replica is asked after
-//! the hedge delay, when a replica is lost, or while the merged object does not contain `min_ctx`.
-//! A replica that showed less than the merged object is sent what it lacks (read repair, Dynamo
-//! §5).
-//! Source: docs/design/requests.md#reads. Invariant: a response contains the synced state of R
-//! different replicas, or says that it does not.
+//! This is the `get()` of Dynamo §4.5, with the read repair of §5. If R + W > N, any R replicas
+//! include one that has acknowledged the latest successful write, so their merge contains it.
+//! Concurrent values survive the merge side by side, as siblings.
+//!
+//! # The plain read
+//!
+//! With N = 3 and R = 2, a coordinator on n1, and a write that n2 has missed:
+//!
+//! ```text
+//! client     coordinator                 n1     n2     n3
+//!   |- get --->|                          |      |      |
+//!   |          |------ Get -------------->|      |      |   start: the own copy comes first
+//!   |          |<----- State -------------|      |      |
+//!   |          |------ Get, with n1's digest --->|      |   send_to_enough: R replicas in all
+//!   |          |<----- State --------------------|      |   `Same` if the digests were equal
+//!   |<- object |                          |      |      |   decide: the merge of two copies
+//!   |          |------ Apply ------------------->|      |   repair: n2 gets what it lacks
+//! ```
+//!
+//! A *digest* is a hash of an object. Equal objects have equal bytes, so replicas that agree send
+//! no object over the network, and the coordinator merges nothing.
+//!
+//! ```text
+//!               R replies, no chance of              no request is open
+//!               them, or the deadline                (`is_finished`)
+//!  Collecting --------------------------> Responded --------------------> the read is dropped
+//! ```
+//!
+//! A reply that arrives after the response is still merged, for the sake of read repair.
+//!
+//! # Where Shoal differs from Dynamo
+//!
+//! - Dynamo asks all N replicas and waits for R. Shoal asks R, and one more when one is lost or
+//!   slow (`hedge`). That saves work, but read repair reaches only the replicas that were asked.
+//! - Reads are never sloppy: they ask only primaries, not the nodes that hold hints for them.
+//!
+//! # Beyond the plain read
+//!
+//! | what happens | module | entered at |
+//! |---|---|---|
+//! | the client must see its own earlier writes | `min_context` | `look_for_min_ctx` |
+//! | the response must wait for the repairs | `blocking` | `decide_blocking` |
+//! | a write needs only a part of the object | `partial` | `Read::partial`, `read_whole` |
+//! | a backup needs certain replicas | `pinned` | `pin` |
+//! | the key moves to other nodes meanwhile | `layout_change` | `view_changed` |
+//!
+//! `creating` turns a request into a `Read`, and `merged` holds the copies.
+//!
+//! Invariant: a successful response contains the synced state of R different replicas. If that R is
+//! smaller than the keyspace's, the response is marked as `weak`.
+//! Source: docs/design/requests.md#reads.
 
 mod blocking;
+mod creating;
 pub(crate) mod hedge;
+mod layout_change;
 mod merged;
+mod min_context;
 mod partial;
+mod pinned;
 mod read_repair;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::EncodedContext;
-use shoal_protocol::client::{ClientResponse, Get, Got, KeyspaceInfo, Page, Row};
+use shoal_protocol::client::{ClientResponse, Got};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
-use shoal_protocol::object::{Conflict, DecodeError, Digest, Footprint, Object};
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::object::{Conflict, Digest, Object};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::Day;
 use shoal_storage::invariants::{Violation, ensure};
 
 use self::blocking::BlockingRepairs;
-use self::merged::Merged;
+use self::merged::ReadReplies;
+use self::partial::ExcerptRequests;
+use self::pinned::PinnedRead;
 use super::flow_control::{MEDIUM_BYTES, SMALL_BYTES, bytes_max_for};
 use super::tally::{QuorumVerdict, Tally};
-use super::{ClusterView, OpContext, Scope, Step, VIEW_RETRY, backup, validate};
-use crate::rules::Rule;
+use super::{OpContext, Scope, Step, VIEW_RETRY};
 
-/// One read in flight.
+/// One read in flight at its coordinator.
 #[derive(Debug)]
 pub(crate) struct Read {
+    // What the client has asked for.
     place: Place,
-    conflict: Conflict,
-    has_votes: bool,
-    /// The client has seen this context, and the response must contain it. Its seal was verified.
-    min_ctx: Option<EncodedContext>,
     pub(crate) partition: Partition,
+    quorum: ReadQuorum,
+    /// What the keyspace does with concurrent values.
+    conflict: Conflict,
+
+    // How far the read has come.
+    stage: ReadStage,
+    replicas: ReadReplicas,
+    replies: ReadReplies,
+    pub(crate) tally: Tally,
+
+    // The rest is empty in a plain read.
+    /// The largest object to ask for, once a replica has reported that its copy is large.
+    bytes_max: Option<u32>,
+    /// A context that the client has seen, and that the response must contain.
+    min_ctx: Option<EncodedContext>,
+    blocking: Option<Box<BlockingRepairs>>,
+    excerpts: ExcerptRequests,
+    pinned: Option<PinnedRead>,
+}
+
+/// How far a read has come. It never goes back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReadStage {
+    /// The client waits for the response.
+    Collecting,
+    /// The client has its response. Late replies serve only read repair.
+    Responded,
+}
+
+/// The replies that a read needs.
+#[derive(Debug)]
+struct ReadQuorum {
+    /// The R that the request names; `None` for that of the keyspace.
     r: Option<u8>,
+    /// The regions that must each give R replies.
     scope: Scope,
-    /// Whether the request asks for a smaller quorum than the keyspace promises.
-    weak: bool,
-    /// Whether the read asks for one replica, or may miss acknowledged writes anyway.
-    pub(super) is_relaxed: bool,
-    primaries_count: usize,
-    /// Replicas that were not asked yet, in the order in which they will be. Those outside of the
-    /// tally serve only `min_ctx`.
+    /// Whether `r` is smaller than the keyspace's, so that the read may miss a successful write.
+    is_weak: bool,
+    /// Whether the read asks for one replica, or may miss successful writes anyway. A node serves
+    /// such a read even before its peers have confirmed that its data directory is not an old copy.
+    is_relaxed: bool,
+}
+
+/// The replicas that have not replied yet. Each is first a candidate, and then `waiting`.
+#[derive(Debug)]
+struct ReadReplicas {
+    /// Replicas that were not asked yet, the preferred ones first. Those in regions that the quorum
+    /// does not need are asked only for `min_ctx`.
     candidates: Vec<NodeId>,
     /// Replicas that were asked and have not responded, each with the digest that it was sent.
     waiting: SortedMap<NodeId, Option<Digest>>,
-    /// Replicas that refused because of a differing view. They are asked again.
-    behind: SortedSet<NodeId>,
-    /// Replicas that have responded, each with the digest of what it holds, as far as this read
-    /// knows.
-    replies: SortedMap<NodeId, Digest>,
-    /// The digest of this node's own copy. A replica that has the same one need not send its
-    /// object.
-    have: Option<Digest>,
-    /// The bytes to ask for, once a replica has reported that its object is large.
-    bytes_max: Option<u32>,
-    /// Set while replicas are asked for excerpts (`partial`).
-    footprint: Option<Footprint>,
-    /// Replicas that were asked for an excerpt which is no longer wanted.
-    late_excerpts: SortedSet<NodeId>,
-    /// The horizon at which the replies were given.
-    horizon: Day,
-    merged: Merged,
-    pub(crate) tally: Tally,
-    pub(crate) is_pinned: bool,
-    /// Set if the response waits for read repair.
-    blocking: Option<Box<BlockingRepairs>>,
-    responded: bool,
+    /// Replicas that are asked again, usually because their view of the cluster differed.
+    to_retry: SortedSet<NodeId>,
+    /// The number of all primaries of the key, whether they have replied or not.
+    primaries_count: usize,
 }
 
+/// The plain read, in the order of its steps.
 impl Read {
-    pub(crate) fn new(cluster: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
-        let info = validate::keyspace(cluster, get.place.keyspace)?;
-        Self::within(cluster, info, Scope::of(info, get.level), get)
-    }
-
-    fn within(
-        cluster: ClusterView<'_>,
-        info: &KeyspaceInfo,
-        scope: Scope,
-        get: Get,
-    ) -> Result<Self, RequestError> {
-        let partition = validate::place(info, &get.place)?;
-        let (mut tally, weak) = scope.quorum(cluster, partition, get.r, |numbers| numbers.r)?;
-        if let Some(seen) = &get.min_ctx {
-            validate::sealed(cluster, &get.place, seen)?;
-        }
-        // The rows of an expiring keyspace end with their contexts, so no replica may have what the
-        // client has seen.
-        let min_ctx = get.min_ctx.filter(|_| info.spec.ttl_max_s().is_none());
-
-        let primaries = cluster.rings.owners(partition);
-        let is_catching_up = |node: &&NodeId| cluster.is_catching_up(**node);
-        let (replied, needed) = tally.reach(|node| cluster.is_readable(*node));
-        if replied < needed {
-            return Err(cluster.unavailable(partition, &tally, |node| cluster.is_readable(*node)));
-        }
-        for node in primaries.iter().filter(is_catching_up) {
-            tally.lose(*node);
-        }
-
-        let has_several = || scope.own_owners(cluster, partition).len() > 1;
-        Ok(Self {
-            conflict: info.spec.conflict(),
-            has_votes: info.spec.kind.has_votes(),
-            min_ctx,
-            partition,
-            r: get.r,
-            scope,
-            weak,
-            is_relaxed: weak
-                || get.r == Some(1)
-                || (info.spec.class.w == 1 && needed == 1 && has_several()),
-            primaries_count: primaries.len(),
-            tally,
-            candidates: order(cluster, &get.place, primaries),
-            place: get.place,
-            waiting: SortedMap::new(),
-            behind: SortedSet::new(),
-            replies: SortedMap::new(),
-            have: None,
-            bytes_max: None,
-            footprint: None,
-            late_excerpts: SortedSet::new(),
-            horizon: cluster.calendar.horizon,
-            merged: Merged::Same(Bytes::new()),
-            is_pinned: false,
-            blocking: None,
-            responded: false,
-        })
-    }
-
-    /// Makes this a read of a backup, which needs these replicas in addition to its quorum.
-    pub(crate) fn pin(
-        mut self,
-        cluster: ClusterView<'_>,
-        pinned: &[NodeId],
-    ) -> Result<Self, RequestError> {
-        self.tally.add_quorums(backup::all_of(cluster, self.partition, pinned)?);
-        Ok(Self { is_pinned: true, is_relaxed: false, ..self })
-    }
-
+    /// Asks the first replicas.
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
-        // The other replicas are asked when the digest of this node's own copy is known.
-        if self.candidates.first() == Some(&cx.cluster.me) {
+        if self.replicas.candidates.first() == Some(&cx.cluster.me) {
+            // The others are asked once they can be sent the digest of this node's own copy.
             self.send_to_next(cx);
         } else {
             self.send_to_enough(cx);
         }
-        self.await_hedge(cx);
+        self.start_hedge_timer(cx);
         Step::Pending
     }
 
-    /// Adds the quorums of newly active layouts. Earlier responses still count, because they were
-    /// given after the read began. After a new horizon they do not.
-    pub(crate) fn view_changed(&mut self, cx: &mut OpContext<'_>) {
-        if std::mem::replace(&mut self.horizon, cx.cluster.calendar.horizon) != self.horizon {
-            self.discard_replies(cx);
-        }
-        if self.responded {
-            return;
-        }
-        if let Ok((tally, _)) =
-            self.scope.quorum(cx.cluster, self.partition, self.r, |numbers| numbers.r)
-        {
-            self.tally.add_quorums(tally);
-        }
-        let owners = cx.cluster.rings.owners(self.partition);
-        self.primaries_count = self.primaries_count.max(owners.len());
-        for node in order(cx.cluster, &self.place, owners) {
-            let is_known = self.replies.contains_key(&node)
-                || self.waiting.contains_key(&node)
-                || self.behind.contains(&node)
-                || self.candidates.contains(&node);
-            if !is_known {
-                self.candidates.push(node);
-            }
-        }
-        self.send_to_enough(cx);
-    }
-
+    /// Handles the response of a replica.
     pub(crate) fn on_response(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -199,277 +169,225 @@ impl Read {
         if self.awaits_repair(from) {
             return self.on_repair_response(cx, from, &response);
         }
-        let requested_with = self.waiting.remove(&from).flatten();
-        if self.late_excerpts.contains(&from) {
-            self.late_excerpts.remove(&from);
-            if !self.responded {
-                self.send_request(cx, from);
-            }
-            return Step::Pending;
+        let sent_digest = self.replicas.waiting.remove(&from).flatten();
+        if self.excerpts.late.contains(&from) {
+            return self.on_late_excerpt(cx, from);
         }
-        match (response, requested_with) {
+
+        match (response, sent_digest) {
             (PeerResponse::State { object, digest }, _) => {
-                // The object of this node's own replica was decoded there, and need not be checked
-                // again.
-                if (from == cx.cluster.me || is_object(&object))
-                    && self.merge(object, digest).is_ok()
-                {
-                    self.reply(cx, from, digest)
+                // This node's own replica has decoded its object before, so it needs no check.
+                let is_valid = from == cx.cluster.me || is_object(&object);
+                if is_valid && self.replies.merge(object, digest).is_ok() {
+                    self.count_reply(cx, from, digest)
                 } else {
                     self.lost(cx, from)
                 }
             }
-            (PeerResponse::Same, Some(digest)) => self.reply(cx, from, digest),
-            (PeerResponse::TooLarge { bytes, .. }, _) if !self.responded => {
+            // The replica has the same object as this node, and that is merged already.
+            (PeerResponse::Same, Some(digest)) => self.count_reply(cx, from, digest),
+            // Each request reserves room on the link for its response (`flow_control`), and this
+            // one has reserved too little. Ask again with the real size.
+            (PeerResponse::TooLarge { bytes, .. }, _) if !self.has_responded() => {
                 self.bytes_max = self.bytes_max.max(Some(bytes_max_for(bytes)));
                 self.send_request(cx, from);
                 Step::Pending
             }
+            // The two nodes disagree about the layout. They exchange their views, and the read
+            // tries the same node again.
             (PeerResponse::Refused(Refusal::UnknownView), _) => {
                 cx.exchange_metadata(from);
-                self.behind.insert(from);
+                self.replicas.to_retry.insert(from);
                 cx.wake_at(cx.cluster.now.instant + VIEW_RETRY);
                 Step::Pending
             }
+            // The request itself is at fault, so another replica would refuse it, too.
             (PeerResponse::Refused(Refusal::Request(error)), _) => self.respond(Err(error)),
             // Another refusal, or a response that does not fit a read.
             _ => self.lost(cx, from),
         }
     }
 
-    /// Continues without `node`, which will not respond.
+    /// Counts the reply of a replica whose copy, with this `digest`, has been merged.
+    fn count_reply(&mut self, cx: &mut OpContext<'_>, from: NodeId, digest: Digest) -> Step {
+        self.replies.digests.insert(from, digest);
+        self.tally.count_response(from);
+        if self.has_responded() {
+            self.repair(cx);
+            return Step::Pending;
+        }
+
+        // With the digest of the own copy, the read can ask the rest of its quorum.
+        if from == cx.cluster.me {
+            self.replies.own_digest = Some(digest);
+            self.send_to_enough(cx);
+            // The first timer has not allowed for a round trip to another region.
+            if self.replicas.waiting.keys().any(|node| !cx.cluster.crossing(*node).is_zero()) {
+                self.start_hedge_timer(cx);
+            }
+        }
+        self.decide(cx)
+    }
+
+    /// Responds to the client if the outcome is certain.
+    fn decide(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.is_blocking() && self.covers_min_ctx() {
+            return self.decide_blocking(cx);
+        }
+        match self.tally.verdict() {
+            QuorumVerdict::Pending => return Step::Pending,
+            QuorumVerdict::Impossible => return self.fail(cx),
+            QuorumVerdict::Reached => {}
+        }
+
+        // R replies are enough for the plain read. These three kinds of reads can need more.
+        if self.needs_whole_objects(cx.cluster) {
+            return self.read_whole(cx);
+        }
+        if !self.covers_min_ctx() {
+            return self.look_for_min_ctx(cx);
+        }
+        if self.must_spread_min_ctx(cx.cluster) {
+            return self.start_blocking(cx);
+        }
+
+        // The repairs leave together with the response, which does not wait for them.
+        self.repair(cx);
+        let got = self.got(cx);
+        let response = if self.is_pinned() { self.page_of(got) } else { ClientResponse::Got(got) };
+        self.respond(Ok(response))
+    }
+
+    /// Returns the merged object with its context. The client sends that context with its next
+    /// write, to say which values it replaces.
+    fn got(&self, cx: &OpContext<'_>) -> Got {
+        let object = self.replies.merged.encode();
+
+        // The context is sealed with a keyed hash, so that clients cannot make contexts up. If the
+        // client has sent this very context, reusing it saves the hashing.
+        let keys = cx.cluster.context_keys;
+        let context = match &self.min_ctx {
+            Some(seen) if seen.is_of(&object) && seen.has_first_key(keys) => seen.clone(),
+            Some(_) | None => EncodedContext::seal_of(keys, &self.place, &object)
+                .expect("the object was decoded or encoded before"),
+        };
+        Got {
+            context,
+            object,
+            replies: self.tally.responses_count(),
+            weak: self.quorum.is_weak,
+            horizon: if self.quorum.is_weak { Day::NONE } else { self.replies.horizon },
+        }
+    }
+
+    /// Tells the client that the read lacks its quorum.
+    fn fail(&mut self, cx: &OpContext<'_>) -> Step {
+        let has_replied = |node: &NodeId| self.replies.digests.contains_key(node);
+        let error = cx.cluster.unavailable(self.partition, &self.tally, has_replied);
+        self.respond(Err(error))
+    }
+
+    fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
+        self.stage = ReadStage::Responded;
+        // The read may go on for late replicas, but its memory no longer counts for the client.
+        self.min_ctx = None;
+        Step::Respond(result)
+    }
+}
+
+/// Lost and slow replicas.
+impl Read {
+    /// Asks another replica in the place of `node`, which will send no usable response.
     pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
-        self.waiting.remove(&node);
-        self.behind.remove(&node);
+        self.replicas.waiting.remove(&node);
+        self.replicas.to_retry.remove(&node);
         self.tally.lose(node);
         self.give_up_repairs(cx, node);
-        if self.responded {
+        if self.has_responded() {
             return Step::Pending;
         }
         self.send_to_enough(cx);
         self.decide(cx)
     }
 
-    /// Repeats requests that were refused because of a differing view, and asks one more replica.
+    /// Handles the read's timer: repeats the requests that were refused for a differing view, and
+    /// *hedges*: asks one more replica, without giving up the slow ones.
     pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
-        if self.responded {
+        if self.has_responded() {
             return Step::Pending;
         }
-        for node in std::mem::take(&mut self.behind) {
+        for node in std::mem::take(&mut self.replicas.to_retry) {
             self.send_request(cx, node);
         }
-        // A further replica of a set that has its quorum would not help.
-        self.candidates.sort_by_key(|node| !self.tally.awaits(*node));
+
+        // If the read needs several quorums, prefer a replica of one that is still incomplete.
+        self.replicas.candidates.sort_by_key(|node| !self.tally.awaits(*node));
         if self.send_to_next(cx) {
             tracing::debug!(partition = ?self.partition, "a replica is slow; hedging the read");
             cx.noted.hedges += 1;
         } else if self.tally.verdict() == QuorumVerdict::Reached && !self.covers_min_ctx() {
             self.send_to_other_regions(cx);
         }
-        if self.candidates.iter().any(|node| self.tally.lists(*node)) {
-            self.await_hedge(cx);
+
+        if self.replicas.candidates.iter().any(|node| self.tally.lists(*node)) {
+            self.start_hedge_timer(cx);
         }
         Step::Pending
     }
 
-    /// Ends the read at its deadline. `Stale`: enough replicas have responded, but they lack what
-    /// the client has seen.
+    /// Ends the read at its deadline.
     pub(crate) fn expired(&mut self, cx: &mut OpContext<'_>) -> Step {
-        if self.responded {
+        if self.has_responded() {
             return Step::Pending;
         }
+        // The replies that have come are worth a repair, even if they are too few.
         self.repair(cx);
+
+        // With its quorum, the read has waited for more than R replies, such as `min_ctx`.
         if self.tally.verdict() == QuorumVerdict::Reached {
-            return self.respond(Err(RequestError::Stale { object: self.merged.encode() }));
+            return self.respond(Err(RequestError::Stale { object: self.replies.merged.encode() }));
         }
         self.fail(cx)
     }
 
-    /// Returns the size of the objects that replicas have shown, or of a large one that they were
-    /// asked for; 0 after the response.
-    pub(crate) fn held_bytes(&self) -> usize {
-        if self.responded {
-            0
-        } else {
-            self.merged.bytes().max(self.bytes_max.unwrap_or(0) as usize)
-        }
+    /// Sets the time at which one more replica is asked.
+    fn start_hedge_timer(&self, cx: &mut OpContext<'_>) {
+        let candidates = self.replicas.candidates.iter();
+        let shortest = candidates.map(|next| cx.hedge.delay_before(*next)).min();
+        let delay = shortest.unwrap_or(cx.hedge.delay());
+        cx.wake_at(cx.cluster.after_crossing(self.replicas.waiting.keys().copied()) + delay);
     }
+}
 
-    pub(crate) fn is_finished(&self) -> bool {
-        // Late responses serve only read repair, which is not worth another copy of a large object.
-        self.responded
-            && (self.waiting.is_empty()
-                || self.bytes_max.is_some()
-                || self.merged.bytes() > MEDIUM_BYTES as usize)
-    }
-
-    /// Drops what replicas have shown, and has them asked again.
-    fn discard_replies(&mut self, cx: &mut OpContext<'_>) {
-        for (node, _) in std::mem::take(&mut self.replies) {
-            self.tally.revoke(node);
-            self.tally.await_again(node);
-            self.behind.insert(node);
-        }
-        self.have = None;
-        self.merged = Merged::Same(Bytes::new());
-        cx.wake_at(cx.cluster.now.instant + VIEW_RETRY);
-    }
-
-    /// Merges the object that a replica has shown. Nothing is decoded as long as all objects are
-    /// equal.
-    fn merge(&mut self, shown: Bytes, digest: Digest) -> Result<(), DecodeError> {
-        let Some(first) = self.replies.values().next().copied() else {
-            self.merged = Merged::Same(shown);
-            return Ok(());
-        };
-        if let Merged::Same(bytes) = &self.merged
-            && digest != first
-        {
-            let object = Object::decode_shared(bytes)?;
-            self.merged = Merged::Joined(Box::new(object.clone()), vec![(first, object)]);
-        }
-        if let Merged::Joined(joined, known) = &mut self.merged
-            && known.iter().all(|(known, _)| *known != digest)
-        {
-            let object = Object::decode_shared(&shown)?;
-            joined.merge_into(&object);
-            known.push((digest, object));
-        }
-        Ok(())
-    }
-
-    fn reply(&mut self, cx: &mut OpContext<'_>, from: NodeId, digest: Digest) -> Step {
-        self.replies.insert(from, digest);
-        self.tally.count_response(from);
-        if self.responded {
-            self.repair(cx);
-            return Step::Pending;
-        }
-        if from == cx.cluster.me {
-            self.have = Some(digest);
-            self.send_to_enough(cx);
-            if self.waiting.keys().any(|node| !cx.cluster.crossing(*node).is_zero()) {
-                self.await_hedge(cx);
-            }
-        }
-        self.decide(cx)
-    }
-
-    fn decide(&mut self, cx: &mut OpContext<'_>) -> Step {
-        match self.tally.verdict() {
-            _ if self.is_blocking() && self.covers_min_ctx() => self.decide_blocking(cx),
-            QuorumVerdict::Pending => Step::Pending,
-            QuorumVerdict::Impossible => self.fail(cx),
-            QuorumVerdict::Reached
-                if self.footprint.is_some() && !self.excerpts_suffice(cx.cluster) =>
-            {
-                self.read_whole(cx)
-            }
-            QuorumVerdict::Reached if !self.covers_min_ctx() => {
-                // Any of the other replicas may have what the client has seen.
-                while self.send_to_next(cx) {}
-                if self.waiting.is_empty() {
-                    self.send_to_other_regions(cx);
-                } else if !self.candidates.is_empty() {
-                    self.await_hedge(cx);
-                }
-                if self.waiting.is_empty() && self.behind.is_empty() {
-                    self.repair(cx);
-                    let object = self.merged.encode();
-                    // If a replica has not responded, it may have the context, and a later read may
-                    // find it.
-                    let all = self.replies.len() == self.primaries_count;
-                    self.respond(Err(if all {
-                        RequestError::ContextLost { object }
-                    } else {
-                        RequestError::Stale { object }
-                    }))
-                } else {
-                    Step::Pending
-                }
-            }
-            QuorumVerdict::Reached if self.is_spreading(cx.cluster) => self.await_repairs(cx),
-            QuorumVerdict::Reached => {
-                self.repair(cx);
-                let got = self.got(cx);
-                self.respond(Ok(if self.is_pinned {
-                    self.page_of(got)
-                } else {
-                    ClientResponse::Got(got)
-                }))
-            }
-        }
-    }
-
-    fn got(&self, cx: &OpContext<'_>) -> Got {
-        // If nothing has changed since the client's last request, its own context saves two hashes.
-        let keys = cx.cluster.context_keys;
-        let object = self.merged.encode();
-        let same =
-            self.min_ctx.as_ref().filter(|seen| seen.is_of(&object) && seen.has_first_key(keys));
-        let seal = || {
-            EncodedContext::seal_of(keys, &self.place, &object)
-                .expect("the object was decoded or encoded before")
-        };
-        Got {
-            context: same.map_or_else(seal, EncodedContext::clone),
-            object,
-            replies: self.tally.responses_count(),
-            weak: self.weak,
-            horizon: if self.weak { Day::NONE } else { self.horizon },
-        }
-    }
-
-    /// Returns the response to a pinned read. As a page, it is confirmed like that of a scan.
-    fn page_of(&self, Got { object, context, horizon, .. }: Got) -> ClientResponse {
-        let Place { collection, key, .. } = self.place.clone();
-        let rows = vec![Row { collection, key, object, context: Some(context) }];
-        ClientResponse::Page(Page { rows, complete: true, horizon, ..Page::default() })
-    }
-
-    pub(crate) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
-        (self.is_pinned && self.has_votes).then_some(self.place.keyspace)
-    }
-
-    /// Ends a read that lacks its quorum.
-    fn fail(&mut self, cx: &OpContext<'_>) -> Step {
-        let error = cx
-            .cluster
-            .unavailable(self.partition, &self.tally, |node| self.replies.contains_key(node));
-        self.respond(Err(error))
-    }
-
-    fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
-        // The read may wait for late replicas, and nothing counts the context then.
-        self.responded = true;
-        self.min_ctx = None;
-        Step::Respond(result)
-    }
-
-    /// Returns whether the merged object has what the client has seen, except for the actors that
-    /// replicas may purge.
-    fn covers_min_ctx(&self) -> bool {
-        self.min_ctx.as_ref().is_none_or(|seen| self.merged.covers(seen, self.horizon))
-    }
-
-    /// Asks further replicas until enough have responded or can still respond.
+/// Asking replicas.
+impl Read {
+    /// Asks further replicas, until those that have replied or still can are a quorum.
     fn send_to_enough(&mut self, cx: &mut OpContext<'_>) {
-        loop {
-            let Self { replies, waiting, behind, .. } = &*self;
-            let is_coming = |node: &NodeId| {
-                replies.contains_key(node) || waiting.contains_key(node) || behind.contains(node)
-            };
-            let helps = |node: &NodeId| self.tally.lacks(*node, is_coming);
-            let Some(at) = self.candidates.iter().position(helps) else { return };
-            let node = self.candidates.remove(at);
+        while let Some(at) = self.replicas.candidates.iter().position(|node| self.needs(*node)) {
+            let node = self.replicas.candidates.remove(at);
             self.send_if_alive(cx, node);
         }
     }
 
-    /// Asks the next replica that counts and can be reached. Returns whether there was one.
+    /// Returns whether the quorum needs `candidate` in addition to the replicas that were asked.
+    fn needs(&self, candidate: NodeId) -> bool {
+        self.tally.lacks(candidate, |node| self.is_asked(*node))
+    }
+
+    /// Returns whether `node` has replied, or is expected to.
+    fn is_asked(&self, node: NodeId) -> bool {
+        self.replies.digests.contains_key(&node)
+            || self.replicas.waiting.contains_key(&node)
+            || self.replicas.to_retry.contains(&node)
+    }
+
+    /// Asks one more replica whose reply would count, whether the quorum needs it or not. Returns
+    /// whether there was one.
     fn send_to_next(&mut self, cx: &mut OpContext<'_>) -> bool {
-        while let Some(at) = self.candidates.iter().position(|node| self.tally.lists(*node)) {
-            let node = self.candidates.remove(at);
+        while let Some(at) =
+            self.replicas.candidates.iter().position(|node| self.tally.lists(*node))
+        {
+            let node = self.replicas.candidates.remove(at);
             if self.send_if_alive(cx, node) {
                 return true;
             }
@@ -477,25 +395,7 @@ impl Read {
         false
     }
 
-    /// Asks all remaining replicas, because the client may have seen a write that has not crossed
-    /// yet.
-    fn send_to_other_regions(&mut self, cx: &mut OpContext<'_>) {
-        if !Rule::ContextsCrossRegions.is_broken() {
-            for node in std::mem::take(&mut self.candidates) {
-                self.send_if_alive(cx, node);
-            }
-        }
-    }
-
-    /// Sets the time at which one more replica is asked.
-    fn await_hedge(&self, cx: &mut OpContext<'_>) {
-        let delay = self.candidates.iter().map(|next| cx.hedge.delay_before(*next)).min();
-        cx.wake_at(
-            cx.cluster.after_crossing(self.waiting.keys().copied())
-                + delay.unwrap_or(cx.hedge.delay()),
-        );
-    }
-
+    /// Asks `node`, or counts it as lost if it is down. Returns whether it was asked.
     fn send_if_alive(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> bool {
         let is_alive = cx.cluster.alive.contains(&node);
         if is_alive {
@@ -507,25 +407,57 @@ impl Read {
     }
 
     fn send_request(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
-        self.waiting.insert(node, self.have);
-        // If this node holds the object, the usual response is `Same`.
-        let usual_bytes = if self.have.is_some() { SMALL_BYTES } else { MEDIUM_BYTES };
+        let have = self.replies.own_digest;
+        self.replicas.waiting.insert(node, have);
+
+        // With a digest, the usual response is `Same`, which needs little room on the link.
+        let usual_bytes = if have.is_some() { SMALL_BYTES } else { MEDIUM_BYTES };
         let bytes_max = cx.limit_for(node, self.bytes_max.unwrap_or(usual_bytes));
         let place = self.place.clone();
-        let footprint = self.footprint.clone();
-        cx.send_request(node, ReplicaRequest::Get { place, have: self.have, bytes_max, footprint });
+        let footprint = self.excerpts.footprint.clone();
+        cx.send_request(node, ReplicaRequest::Get { place, have, bytes_max, footprint });
+    }
+}
+
+/// What the coordinator needs to know about a read.
+impl Read {
+    fn has_responded(&self) -> bool {
+        self.stage == ReadStage::Responded
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        // Late replies serve only read repair, which is not worth another copy of a large object.
+        self.has_responded()
+            && (self.replicas.waiting.is_empty()
+                || self.bytes_max.is_some()
+                || self.replies.merged.bytes() > MEDIUM_BYTES as usize)
+    }
+
+    pub(super) const fn is_relaxed(&self) -> bool {
+        self.quorum.is_relaxed
+    }
+
+    /// Returns the size of the objects that replicas have sent, or of a large one that they were
+    /// asked for; 0 after the response.
+    pub(crate) fn held_bytes(&self) -> usize {
+        if self.has_responded() {
+            0
+        } else {
+            self.replies.merged.bytes().max(self.bytes_max.unwrap_or(0) as usize)
+        }
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         self.tally.check_invariants()?;
         let counted = self.tally.counted();
-        let is_exact = counted.len() == self.replies.len()
-            && counted.iter().all(|node| self.replies.contains_key(node));
+        let digests = &self.replies.digests;
+        let is_exact =
+            counted.len() == digests.len() && counted.iter().all(|node| digests.contains_key(node));
         ensure("R counts the replies that were merged", is_exact)
     }
 }
 
-/// Checks the bytes that another replica has shown. Of a large object only the context is read,
+/// Checks the bytes that another replica has sent. Of a large object only the context is read,
 /// which this node must seal. Decoding all of it would take milliseconds, and the replica has
 /// verified its checksum.
 fn is_object(bytes: &Bytes) -> bool {
@@ -534,15 +466,4 @@ fn is_object(bytes: &Bytes) -> bool {
     } else {
         Object::context_in(bytes).is_ok()
     }
-}
-
-/// Returns the replicas in the order in which they are asked. If this node is none of them, the
-/// order of equally good ones differs from key to key, which spreads the load. Replicas that are
-/// catching up are left out.
-fn order(cluster: ClusterView<'_>, place: &Place, mut primaries: Vec<NodeId>) -> Vec<NodeId> {
-    let rotation = usize::from(place.key.last().copied().unwrap_or(0)) % primaries.len().max(1);
-    primaries.rotate_left(rotation);
-    primaries.retain(|node| !cluster.is_catching_up(*node));
-    cluster.sort_by_preference(&mut primaries);
-    primaries
 }

@@ -1,9 +1,15 @@
-//! Blocking read repair: a read that responds only when W replicas have synced the merged object.
+//! Blocking read repair: a read that responds only when W replicas have the merged object on disk.
 //!
-//! Shape: it asks max(R, W) replicas. One whose repair is slow or fails is replaced like one that
-//! does not respond.
-//! Source: docs/design/queries.md#compound-indexes-and-sums. Invariant: it succeeds only under the
-//! view in which it began.
+//! Every later read quorum then includes a replica that has the whole merge in its own copy.
+//! Indexes of sums and of several fields need that (`write::read_after`), and so do clients that
+//! have changed their region (`min_context`).
+//!
+//! The read asks max(R, W) replicas, and waits for the acks of its repairs. A replica whose repair
+//! is slow or fails is replaced like one that does not reply.
+//!
+//! Invariant: the read succeeds only under the view in which it began to block. Under another
+//! layout, the same W replicas might not be a quorum.
+//! Source: docs/design/queries.md#compound-indexes-and-sums.
 
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, Get};
@@ -12,20 +18,22 @@ use shoal_protocol::id::{NodeId, ViewId};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 
 use super::Read;
-use crate::quorum::scope::local_quorum;
 use crate::quorum::tally::QuorumVerdict;
 use crate::quorum::{ClusterView, OpContext, Scope, Step};
-use crate::rules::Rule;
 
+/// The repairs that a blocking read waits for.
 #[derive(Debug)]
 pub(super) struct BlockingRepairs {
+    /// The view under which the read began to block.
     view: ViewId,
     /// The replica of each repair that has no response yet.
     pub(super) in_flight: Vec<NodeId>,
+    /// The replicas whose repair was refused or lost.
     failed: Vec<NodeId>,
 }
 
 impl Read {
+    /// Creates a read that blocks from its start.
     pub(crate) fn blocking(
         cluster: ClusterView<'_>,
         place: Place,
@@ -40,8 +48,9 @@ impl Read {
 
     /// Makes the response wait for the repairs.
     fn block(&mut self, cluster: ClusterView<'_>) -> Result<(), RequestError> {
-        self.tally
-            .add_quorums(self.scope.quorum(cluster, self.partition, None, |numbers| numbers.w)?.0);
+        let (write_quorum, _) =
+            self.quorum.scope.quorum(cluster, self.partition, None, |numbers| numbers.w)?;
+        self.tally.add_quorums(write_quorum);
         self.blocking = Some(Box::new(BlockingRepairs {
             view: cluster.view,
             in_flight: Vec::new(),
@@ -50,34 +59,8 @@ impl Read {
         Ok(())
     }
 
-    /// Returns whether `min_ctx` may come from another region, and fewer than W replicas of this
-    /// one have shown it. A quorum read then blocks, because the client's next scan relies on the
-    /// repair.
-    pub(super) fn is_spreading(&self, cluster: ClusterView<'_>) -> bool {
-        let Some(seen) = self.min_ctx.as_ref().filter(|_| !self.weak && self.footprint.is_none())
-        else {
-            return false;
-        };
-        if cluster.rings.iter().all(|ring| ring.sets(self.partition).len() < 2)
-            || Rule::FetchedWritesAreSynced.is_broken()
-        {
-            return false;
-        }
-        let has_it = |node: &NodeId| {
-            self.replies
-                .get(node)
-                .is_some_and(|digest| !self.merged.is_behind(*digest, seen, self.horizon))
-        };
-        let quorum = local_quorum(cluster, self.partition, |numbers| numbers.w);
-        let is_enough = |(count, needed): (u8, u8)| count >= needed;
-        // With R < W, replicas that agree must still serve reads while no write quorum is up.
-        !is_enough(quorum.reach(has_it))
-            && (is_enough(quorum.reach(|node| cluster.is_readable(*node)))
-                || !self.replies.keys().all(has_it))
-    }
-
-    /// Goes on as a blocking read.
-    pub(super) fn await_repairs(&mut self, cx: &mut OpContext<'_>) -> Step {
+    /// Turns a running read into a blocking one.
+    pub(super) fn start_blocking(&mut self, cx: &mut OpContext<'_>) -> Step {
         match self.block(cx.cluster) {
             Ok(()) => self.decide_blocking(cx),
             Err(error) => self.respond(Err(error)),
@@ -88,10 +71,12 @@ impl Read {
         self.blocking.is_some()
     }
 
+    /// Returns whether the next response of `node` is taken as that to a repair.
     pub(super) fn awaits_repair(&self, node: NodeId) -> bool {
         self.blocking.as_ref().is_some_and(|repairs| repairs.in_flight.contains(&node))
     }
 
+    /// Handles the response to a repair. Anything but an ack means that the repair has failed.
     pub(super) fn on_repair_response(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -108,14 +93,14 @@ impl Read {
         {
             repairs.in_flight.swap_remove(at);
         }
-        if self.responded { Step::Pending } else { self.decide(cx) }
+        if self.has_responded() { Step::Pending } else { self.decide(cx) }
     }
 
     /// Asks another replica in the place of `node`, if that was to be repaired.
     pub(super) fn give_up_repairs(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
-        if let Some(repairs) =
-            self.blocking.as_mut().filter(|repairs| repairs.in_flight.contains(&node))
-            && !self.responded
+        if !self.has_responded()
+            && let Some(repairs) = &mut self.blocking
+            && repairs.in_flight.contains(&node)
         {
             repairs.in_flight.retain(|other| *other != node);
             repairs.failed.push(node);
@@ -123,6 +108,7 @@ impl Read {
         }
     }
 
+    /// Sends the repairs once the read has its quorum, and responds once enough of them are done.
     pub(super) fn decide_blocking(&mut self, cx: &mut OpContext<'_>) -> Step {
         if self.tally.verdict() == QuorumVerdict::Reached {
             self.repair(cx);
@@ -130,17 +116,24 @@ impl Read {
         let Some(BlockingRepairs { view, in_flight, failed }) = self.blocking.as_deref() else {
             return Step::Pending;
         };
+
+        // A replica has the merged object if it has replied, and any repair of it has succeeded.
         let has_all = |node: &NodeId| {
-            self.replies.contains_key(node) && !in_flight.contains(node) && !failed.contains(node)
+            self.replies.digests.contains_key(node)
+                && !in_flight.contains(node)
+                && !failed.contains(node)
         };
         let (replied, needed) = self.tally.reach(has_all);
-        let is_idle = in_flight.is_empty() && self.waiting.is_empty() && self.behind.is_empty();
+        let is_idle = in_flight.is_empty()
+            && self.replicas.waiting.is_empty()
+            && self.replicas.to_retry.is_empty();
 
         if *view == cx.cluster.view {
             if replied >= needed {
                 let got = self.got(cx);
                 return self.respond(Ok(ClientResponse::Got(got)));
             }
+            // Wait for the open requests. If there are none, try one more replica.
             if !is_idle || self.send_to_next(cx) {
                 return Step::Pending;
             }

@@ -49,6 +49,7 @@ struct Latencies {
 }
 
 impl Latencies {
+    /// Adds a sample in the place of the oldest one.
     fn record(&mut self, latency: Duration) {
         if self.samples.len() < SAMPLES_COUNT {
             self.samples.push(latency);
@@ -69,7 +70,8 @@ impl Latencies {
 const SAMPLES_COUNT: usize = 256;
 /// Responses between two computations. Each one looks at all samples.
 const REFRESH_COUNT: usize = 64;
-/// The delay before anything was measured. Guess, to be measured by the benchmarks.
+/// The delay before anything was measured. Guess. It matters only for a node's first reads: with a
+/// shorter one more of them are hedged, and with a longer one they wait longer for a slow replica.
 const DELAY_FIRST: Duration = Duration::from_millis(50);
 /// The shortest delay. With a shorter one, the additional replica requests cost more than they
 /// save.

@@ -1,63 +1,86 @@
 //! Read repair: updates the replicas that a read has found to be stale (Dynamo §5).
 //!
-//! Shape: each stale replica gets a delta with what it lacks. Only a `blocking` read waits for
-//! that.
-//! Source: docs/design/requests.md#reads.
+//! A read has the copies of several replicas and their merge, so it knows what each one lacks. If
+//! n1 has `{a, b}` and n2 has `{a, c}`, both are stale: n1 is sent `c`, and n2 is sent `b`. Dynamo
+//! sends the latest version as a whole; Shoal sends a delta. The replica merges it like any write,
+//! so a repair cannot undo a write that has arrived since the read.
+//!
+//! The read does not wait for its repairs, unless it is `blocking`. A repair that is lost is left
+//! to the next read, or to anti-entropy.
+//!
+//! Source: docs/design/repair.md#read-repair.
 
 use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
 
-use super::{Merged, Read};
+use super::merged::Merged;
+use super::{Read, ReadStage};
 use crate::quorum::OpContext;
 
 impl Read {
-    /// Returns the size of the differing objects that `expired` would work on.
-    pub(crate) fn joined_bytes(&self) -> usize {
-        if matches!(self.merged, Merged::Joined(..)) { self.held_bytes() } else { 0 }
-    }
-
-    /// Sends each replica that showed less than the merged object what it lacks.
+    /// Sends each replica that has replied with less than the merged object what it lacks. It is
+    /// called again for each late reply.
     pub(super) fn repair(&mut self, cx: &mut OpContext<'_>) {
-        let first = self.replies.values().next().copied();
-        // The context of an excerpt would remove all content that the excerpt leaves out.
-        if self.footprint.is_some() || self.replies.values().all(|digest| Some(*digest) == first) {
+        // An excerpt has the whole context, but only a part of the content. A replica that merged
+        // it would take the rest for removed.
+        if self.excerpts.footprint.is_some() {
             return;
         }
+        // The usual case: no replica is behind.
+        if self.replies.all_agree() {
+            return;
+        }
+        let Merged::Joined { object: merged, copies } = &mut self.replies.merged else { return };
 
-        // If digests differ, `merge` has decoded and kept the objects.
-        let Merged::Joined(merged, known) = &mut self.merged else { return };
-        let merged = &mut **merged;
+        // Under last-write-wins, replicas drop the values that have lost. Do the same here, or even
+        // a replica that is up to date would seem to lack something.
         if self.conflict.is_lww() {
             merged.prune_lww();
         }
-        let digest = merged.digest(cx.cluster.digest_key, &self.place);
+        let merged = &**merged;
+        let merged_digest = merged.digest(cx.cluster.digest_key, &self.place);
 
-        for (node, shown) in self.replies.iter_mut() {
-            if *shown != digest {
-                let held = known.iter().find(|(known, _)| known == shown);
-                if held.is_some_and(|(_, held)| {
-                    merged.is_purged_by(held, self.place.keyspace, self.horizon)
-                }) {
+        for (node, digest) in self.replies.digests.iter_mut() {
+            if *digest == merged_digest {
+                continue;
+            }
+            let copy = copies.iter().find(|(of_copy, _)| of_copy == digest);
+            let delta = match copy {
+                // The replica is ahead, not behind: it has purged a tombstone that the others still
+                // have.
+                Some((_, copy))
+                    if merged.is_purged_by(copy, self.place.keyspace, self.replies.horizon) =>
+                {
                     continue;
                 }
-                let delta = held
-                    .map_or_else(|| merged.clone(), |(_, held)| merged.delta_for(held))
-                    .encode();
-                // If a later response changes the merged object, the replica gets only the
-                // difference.
-                *shown = digest;
-                let place = self.place.clone();
-                tracing::debug!(%node, partition = ?self.partition, bytes = delta.len(), "sending a read repair");
-                let request = ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair };
-                if let Some(repairs) = self.blocking.as_mut().filter(|_| !self.responded) {
-                    repairs.in_flight.push(*node);
-                    cx.send_request(*node, request);
-                } else {
-                    cx.notify(*node, request);
-                }
+                Some((_, copy)) => merged.delta_for(copy).encode(),
+                None => merged.encode(),
+            };
+
+            // From now on, assume that the replica has the merged object. If a late reply adds to
+            // that, the replica is sent only the addition.
+            *digest = merged_digest;
+
+            tracing::debug!(%node, partition = ?self.partition, bytes = delta.len(), "sending a read repair");
+            let place = self.place.clone();
+            let request = ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair };
+            if let Some(repairs) = &mut self.blocking
+                && self.stage == ReadStage::Collecting
+            {
+                repairs.in_flight.push(*node);
+                cx.send_request(*node, request);
+            } else {
+                cx.notify(*node, request);
             }
         }
-        if known.iter().all(|(known, _)| *known != digest) {
-            known.push((digest, merged.clone()));
+
+        // Keep this state of the merged object as the base for such an addition.
+        if copies.iter().all(|(digest, _)| *digest != merged_digest) {
+            copies.push((merged_digest, merged.clone()));
         }
+    }
+
+    /// Returns the size of the objects that a repair would work on; 0 if all copies are equal.
+    pub(crate) fn joined_bytes(&self) -> usize {
+        if matches!(self.replies.merged, Merged::Joined { .. }) { self.held_bytes() } else { 0 }
     }
 }

@@ -1,10 +1,16 @@
-//! The acks of one write, and which of them count.
+//! The acks of one write, and which of them still count.
 //!
-//! If a store was wiped after its ack, it no longer holds the write, and the ack must not count.
-//! The new store exchanges views with other replicas, which then know its store generation
-//! (docs/design/data-model.md#actors) and name it in their own acks. Every quorum of acks contains
-//! one from such a replica. Source: docs/decisions/0014.
-//! Invariant: an ack that does not count at some moment never counts later.
+//! Suppose that W = 2, and n1 acknowledges a write. Then n1 loses its disk, and refills a new one
+//! from n2 and n3, which do not have the write yet. When the ack of n2 arrives, the coordinator has
+//! two acks, but only one disk has the write. The ack of n1 is *void*.
+//!
+//! To notice this, each ack names the *store generation* of its sender, which grows whenever a node
+//! loses data. A new store reports its generation to enough other replicas that every write quorum
+//! contains one of them, and these repeat it in their own acks. So the ack of n2 reveals that n1
+//! has a newer store.
+//!
+//! Invariant: an ack that is void at some moment never counts later.
+//! Source: docs/decisions/0014.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +18,26 @@ use shoal_protocol::id::{Lsn, NodeId};
 use shoal_protocol::peer::{Applied, StoreGeneration};
 use shoal_protocol::sorted::SortedMap;
 
+use super::Write;
+use crate::quorum::OpContext;
+
 /// The acks of one write, with the store generations that they name.
 #[derive(Debug, Default)]
 pub(crate) struct WriteAcks {
     /// For each node with an ack: the store generation under which it stored the write, and the lsn
     /// of the write in its change feed.
-    given: SortedMap<NodeId, (StoreGeneration, Lsn)>,
+    by_node: SortedMap<NodeId, (StoreGeneration, Lsn)>,
     /// Later store generations of other nodes, as named in the acks.
-    told: Vec<(NodeId, StoreGeneration)>,
+    reported: Vec<(NodeId, StoreGeneration)>,
 }
 
 impl WriteAcks {
-    /// Adds an ack of `from`.
+    /// Adds an ack of `from`. Of several acks of one node, the latest is kept.
     pub(crate) fn take(&mut self, from: NodeId, applied: Applied) {
-        let given = (applied.store, applied.lsn);
-        self.given.insert(from, self.given.get(&from).map_or(given, |known| given.max(*known)));
-        self.told.extend(applied.known);
+        let ack = (applied.store, applied.lsn);
+        let latest = self.by_node.get(&from).map_or(ack, |earlier| ack.max(*earlier));
+        self.by_node.insert(from, latest);
+        self.reported.extend(applied.known);
     }
 
     /// Returns the nodes whose acks do not count, because another ack or `replaced` names a later
@@ -36,12 +46,12 @@ impl WriteAcks {
         &'a self,
         replaced: &'a BTreeMap<NodeId, StoreGeneration>,
     ) -> impl Iterator<Item = NodeId> + 'a {
-        self.given.keys().copied().filter(|node| !self.counts(*node, replaced))
+        self.by_node.keys().copied().filter(|node| !self.counts(*node, replaced))
     }
 
     /// Returns whether `node` has sent an ack, valid or not.
     pub(crate) fn has(&self, node: NodeId) -> bool {
-        self.given.contains_key(&node)
+        self.by_node.contains_key(&node)
     }
 
     /// Returns whether `node` has sent an ack, and no later store generation of it is known.
@@ -50,14 +60,32 @@ impl WriteAcks {
         node: NodeId,
         replaced: &BTreeMap<NodeId, StoreGeneration>,
     ) -> bool {
-        let Some((store, _)) = self.given.get(&node) else { return false };
-        let told = self.told.iter().any(|(of, later)| *of == node && later > store);
-        !told && replaced.get(&node).is_none_or(|later| later <= store)
+        let Some((store, _)) = self.by_node.get(&node) else { return false };
+        let is_reported_replaced =
+            self.reported.iter().any(|(of, later)| *of == node && later > store);
+        !is_reported_replaced && replaced.get(&node).is_none_or(|later| later <= store)
     }
 
     /// Returns the lsn of the write in the change feed of `node`, if it has sent an ack.
     pub(crate) fn lsn(&self, node: NodeId) -> Option<Lsn> {
-        self.given.get(&node).map(|(_, lsn)| *lsn)
+        self.by_node.get(&node).map(|(_, lsn)| *lsn)
+    }
+}
+
+impl Write {
+    /// Takes void acks out of the tally.
+    pub(super) fn revoke_void_acks(&mut self, cx: &OpContext<'_>) {
+        let replaced = cx.cluster.replaced;
+        let void: Vec<NodeId> = self.acks.void(replaced).collect();
+        for node in void {
+            // If both a primary and its fallback have sent an ack, the other one may still count.
+            let primary = self.fallbacks.lose(node).unwrap_or(node);
+            let has_valid_ack =
+                self.acks.counts(primary, replaced) || self.fallbacks.has_hint_for(primary);
+            if !has_valid_ack {
+                self.tally.revoke(primary);
+            }
+        }
     }
 }
 

@@ -1,14 +1,21 @@
-//! Writes of clients without a session: a replica *binds* the operation, which turns it into a
-//! delta with a dot.
+//! Writes of clients without a session, for which a replica makes the delta.
 //!
-//! Shape: this node's own replica *mints* the operation: it binds and applies it at once. A replica
-//! on another node only binds it, so that the next one can be asked if that node fails. Each
-//! replica that is asked binds the operation for itself. The first delta that comes back becomes
-//! the write, and all primaries get it, including the replica that has bound it. Source:
-//! docs/decisions/0042.
+//! To *bind* an operation such as "add 1" means to turn it into a delta with a *dot*: the unique
+//! name of this event, an actor and a number. A client with a session does that itself. For any
+//! other client a replica must do it, because the delta depends on the stored object. This is
+//! closer to Dynamo (§4.4), where a node of the preference list chooses the version.
+//!
+//! - The coordinator's own replica *mints* the operation: it binds and applies it in one step.
+//! - A replica on another node only binds it, and stores nothing. If that node is slow or fails,
+//!   the next one can be asked without the risk that the operation counts twice. The first delta
+//!   that comes back becomes the write. All primaries then get it, including the one that has bound
+//!   it.
+//!
+//! Some writes first need a quorum read of their key (`read_before`).
+//!
 //! Invariants: if several replicas have bound the operation, only one delta is ever applied. If
-//! this node's replica may have minted it, no other replica is asked to bind it, because the
-//! operation could then count twice.
+//! this node's replica may have minted it, no other replica is asked to bind it.
+//! Source: docs/decisions/0042.
 
 use bytes::Bytes;
 use shoal_protocol::causality::Context;
@@ -22,9 +29,9 @@ use shoal_protocol::object::{Conflict, Footprint, Object, Operation};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Hlc, WallTime};
 
-use super::{Write, validate};
-use crate::quorum::write::payload::Payload;
-use crate::quorum::{ClusterView, OpContext, Scope, Step};
+use super::Write;
+use super::payload::{Payload, WriteVersion};
+use crate::quorum::{ClusterView, OpContext, Scope, Step, validate};
 use crate::rules::Rule;
 
 impl Write {
@@ -39,13 +46,17 @@ impl Write {
         Self::unbound(cluster, info, operate, observed, None)
     }
 
-    /// Does the same for a client that keeps a copy of the object.
+    /// Creates such a write for a client that keeps its own copy of the object, such as a browser.
+    /// The response contains the delta, so that the client can merge it.
     pub(crate) fn minted_for_copy(
         cluster: ClusterView<'_>,
         request: OperateOnCopy,
     ) -> Result<Self, RequestError> {
         let OperateOnCopy { place, operation, seen, contexts, offline, level } = request;
         let info = validate::keyspace(cluster, place.keyspace)?;
+
+        // The client says what its copy has `seen`. Believe only the part that its sealed contexts
+        // prove, or it could remove values that it has never read.
         check_contexts(&contexts)?;
         let seen = seen.as_deref().map(decode_seen).transpose()?;
         let proven = validate::open_all(cluster, &place, &contexts)?.without_gaps();
@@ -62,10 +73,9 @@ impl Write {
         let offline = offline.filter(|_| info.spec.ttl_max_s().is_none());
 
         let operate = Operate { place, operation, context: None, w: None, quorum: None, level };
-        Ok(Self {
-            returns_delta: true,
-            ..Self::unbound(cluster, info, operate, observed, offline)?
-        })
+        let mut write = Self::unbound(cluster, info, operate, observed, offline)?;
+        write.content.returns_delta = true;
+        Ok(write)
     }
 
     /// Creates the write of an operation whose client has proven that it `observed` these events.
@@ -84,7 +94,8 @@ impl Write {
         let expires_at =
             operate.operation.values().iter().map(|value| value.expires_at).min().flatten();
         let seen_totals = validate::seen_totals(operate.context.as_ref())?.map(Box::new);
-        // A put is dated now, so it replaces all values, seen or not.
+
+        // Under last-write-wins, a put is dated now and replaces all values, seen or not.
         let observed = observed
             .filter(|_| !info.spec.conflict().is_lww() || !operate.operation.is_blind_put());
         let payload = Payload::Unbound {
@@ -103,21 +114,26 @@ impl Write {
         };
         Self::new(cluster, info, operate.place, wanted, payload)
     }
+}
 
-    /// Returns the read that must come before this write, if there is one. The first replica may
-    /// lack the one before it. Only a read can tell what a removal without a context must remove
-    /// and, while clocks differ, which date a put must exceed. Under `delete_wins` it also tells
-    /// whether the document of a patch exists.
+/// The read before a write, which `task::read_then_write` performs.
+impl Write {
+    /// Returns the quorum read that must come before this write, if there is one. The replica that
+    /// binds or validates a write may have missed earlier ones, and some writes depend on those.
     pub(crate) fn read_before(&self, cluster: ClusterView<'_>) -> Option<Get> {
-        let is_needed = match &self.payload {
+        let is_needed = match &self.content.payload {
             Payload::Unbound { offline: Some(_), .. } | Payload::Sent => false,
             Payload::Unbound { operation, observed, .. } => {
                 let conflict = self.conflict(cluster);
-                let is_dated =
-                    || operation.is_blind_put() || matches!(**operation, Operation::Patch(_));
-                observed.is_none()
-                    && (operation.needs_read(conflict) || operation.needs_document(conflict))
-                    || cluster.clocks_differ && is_dated()
+                // Without a context, only a read tells what a removal must remove, or whether the
+                // document of a patch exists.
+                let needs_content = observed.is_none()
+                    && (operation.needs_read(conflict) || operation.needs_document(conflict));
+                // While clocks differ, a stored value can have a later date than this node's time.
+                // The new value must exceed that date, or it would lose.
+                let needs_date = cluster.clocks_differ
+                    && (operation.is_blind_put() || matches!(**operation, Operation::Patch(_)));
+                needs_content || needs_date
             }
             Payload::Bound { must_win, .. } => cluster.clocks_differ && must_win.is_some(),
         };
@@ -125,24 +141,20 @@ impl Write {
             place: self.place.clone(),
             r: None,
             min_ctx: None,
-            level: Some(self.scope.level()),
+            level: Some(self.quorum.scope.level()),
         })
     }
 
     /// Returns the part of the object that its `read_before` must show; `None` for all of it.
     pub(crate) fn footprint(&self) -> Option<Footprint> {
-        if let (Payload::Unbound { operation, .. }, None) = (&self.payload, &self.trial) {
+        if let (Payload::Unbound { operation, .. }, None) = (&self.content.payload, &self.trial) {
             Footprint::of(operation)
         } else {
             None
         }
     }
 
-    /// Takes the result of its `read_before`. If that read has failed, the binding replica goes by
-    /// its own object and clock. But a removal whose client has no capacity for the object has none
-    /// for its context either. And a removal or patch that needs the read goes on only if it is
-    /// relaxed.
-    /// Returns an error if the write must not start.
+    /// Takes the result of `read_before`. Returns an error if the write must not start.
     pub(crate) fn base_on(
         &mut self,
         cluster: ClusterView<'_>,
@@ -151,22 +163,28 @@ impl Write {
         self.try_on(cluster, &read)?;
         let conflict = self.conflict(cluster);
         let wall = cluster.now.wall;
-        let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
+        // A bound delta cannot be changed. If it would lose, the client must bind it again.
+        let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.content.payload
+        else {
             return self
                 .superseded_in(read, wall)
                 .map_or(Ok(()), |hlc| Err(RequestError::Superseded { hlc }));
         };
+
         let mut needs_context = observed.is_none() && operation.needs_read(conflict);
         let is_patch = matches!(**operation, Operation::Patch(_));
         let needs_read = needs_context || is_patch && operation.needs_document(conflict);
         let got = match read {
             Ok(ClientResponse::Got(got)) => got,
+            // The client had no memory left for the object. The delta of a removal repeats the
+            // object's context, so there would be none for that either.
             Err(error @ RequestError::Overloaded { .. })
                 if needs_context && operation.removes_seen(conflict) =>
             {
                 return Err(error);
             }
             Err(error) if needs_read && !self.is_relaxed => return Err(error),
+            // Go on without the read. The binding replica uses its own object and clock.
             Ok(_) | Err(_) => return Ok(()),
         };
 
@@ -175,7 +193,9 @@ impl Write {
         {
             found.check_target(operation, conflict, wall)?;
             *dated_after = found.hlc_before(operation);
-            // At a busy key, each replica can lack a part of what was read.
+            // Use the context only if the operation depends on the content that was found. At a
+            // busy key, each replica can lack a part of what was read, and might refuse the write
+            // for that.
             needs_context &= operation.depends_on(&found, conflict);
         }
         if needs_context {
@@ -198,7 +218,7 @@ impl Write {
         wall: WallTime,
     ) -> Option<Hlc> {
         let (Ok(ClientResponse::Got(got)), Payload::Bound { delta, must_win, .. }) =
-            (read, &self.payload)
+            (read, &self.content.payload)
         else {
             return None;
         };
@@ -206,64 +226,94 @@ impl Write {
         let delta = Object::decode_shared(delta).ok()?;
         found.superseding(&delta, (*must_win)?, wall).filter(|_| !Rule::PutsWin.is_broken())
     }
+}
 
-    /// Returns the memory of the write's context and of its copy in a replica request. A small
-    /// removal can have a very large context.
-    pub(crate) fn held_bytes(&self) -> usize {
-        let context = match &self.payload {
-            Payload::Unbound { observed, .. } => observed.as_ref(),
-            Payload::Bound { .. } | Payload::Sent => {
-                self.bound.as_ref().map(|(context, _)| context)
-            }
-        };
-        context.map_or(0, |context| 2 * context.weight())
-    }
-
+/// Getting the delta from a replica.
+impl Write {
     pub(super) fn is_unbound(&self) -> bool {
-        matches!(self.payload, Payload::Unbound { .. })
+        matches!(self.content.payload, Payload::Unbound { .. })
     }
 
-    pub(super) fn take_delta(&mut self, decoded: &Object, delta: Bytes) {
-        self.bound = Some((decoded.context().clone(), decoded.hlc_max()));
-        self.payload = Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
+    /// Returns whether the write still waits for a replica to bind its operation.
+    pub(super) fn needs_binding(&self) -> bool {
+        !self.has_responded() && self.is_unbound()
     }
 
-    /// Binds the operation without a primary, unless it needs the key's content.
+    /// Returns whether `node` must bind the operation without applying it. That includes `me`, the
+    /// coordinator's own node, while a slow replica may still return a delta of its own.
+    pub(super) fn must_only_bind(&self, node: NodeId, me: NodeId) -> bool {
+        self.is_unbound() && (node != me || self.validators.has_slow())
+    }
+
+    /// Handles a response that should bring the delta of the operation. A response of any other
+    /// kind, or a delta that does not decode, counts like the loss of its sender.
+    pub(super) fn on_delta(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        response: PeerResponse,
+    ) -> Step {
+        if let PeerResponse::Minted { delta, applied } = response {
+            let Ok(object) = Object::decode(&delta) else { return self.continue_without(cx, from) };
+            self.take_delta(&object, delta);
+            self.on_ack(cx, from, applied)
+        } else if let PeerResponse::Bound { delta, .. } = response {
+            let Ok(object) = Object::decode(&delta) else { return self.continue_without(cx, from) };
+            self.take_delta(&object, delta);
+
+            // Binding includes the validation. But `from` has stored nothing, so it stays in
+            // `unsent` and gets the delta like all other primaries.
+            self.validators.end_with(from);
+            self.replicate(cx);
+            self.decide(cx)
+        } else {
+            self.continue_without(cx, from)
+        }
+    }
+
+    /// Makes `delta` the content of the write. From now on it is a write like that of a session.
+    fn take_delta(&mut self, decoded: &Object, delta: Bytes) {
+        self.content.version = Some(WriteVersion::of(decoded));
+        self.content.payload =
+            Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
+    }
+
+    /// Binds the operation at the coordinator, because no primary could; see `hint_authors`. The
+    /// operation stays unbound if a primary may have minted it, or if it needs the stored object.
     pub(super) fn bind_for_fallbacks(
         &mut self,
         cx: &mut OpContext<'_>,
     ) -> Result<(), RequestError> {
-        if !self.may_apply()
-            && let Payload::Unbound { operation, observed, offline: None, .. } = &self.payload
+        if !self.may_take_effect()
+            && let Payload::Unbound { operation, observed, offline: None, .. } =
+                &self.content.payload
             && !operation.has_removal()
         {
             let (delta, author) =
                 cx.hint_authors.bind(cx.cluster, &self.place, operation, observed.as_ref())?;
-            self.author = Some(Box::new(author));
+            self.fallbacks.author = Some(Box::new(author));
             self.take_delta(&delta, delta.encode());
         }
         Ok(())
     }
 
-    /// Takes the delta that `node` has bound as the write, and sends it to all primaries.
-    pub(super) fn bound_by(&mut self, cx: &mut OpContext<'_>, node: NodeId, delta: Bytes) -> Step {
-        let Ok(object) = Object::decode(&delta) else { return self.gone(cx, node) };
-        self.take_delta(&object, delta);
-        self.validators.open(node);
-        self.spread(cx);
-        self.decide(cx)
+    /// Lets the next write of the key use the same hint author. Call it only after a success.
+    pub(super) fn give_back_hint_author(&mut self, cx: &mut OpContext<'_>) {
+        if let Some(author) = self.fallbacks.author.take() {
+            cx.hint_authors.give_back(&self.place, *author);
+        }
     }
 
-    /// Handles the late response of a replica that was asked to bind the operation, after another
-    /// one has bound or refused it. The late delta is not used. But `node` binds nothing more for
-    /// this key under the same actor before it knows that (`PeerResponse::Bound`), so it is told.
-    /// Then it gets the write, like all others.
-    pub(super) fn bound_late(
+    /// Handles the response of a slow replica that was asked to bind the operation, after another
+    /// one has bound or refused it. The late delta is not used.
+    pub(super) fn discard_late_binding(
         &mut self,
         cx: &mut OpContext<'_>,
         node: NodeId,
         response: &PeerResponse,
     ) -> Step {
+        // The replica keeps the delta's actor reserved until the delta comes back
+        // (`replica::authors`). Tell it that this will not happen.
         if let PeerResponse::Bound { delta, author } = response
             && let Ok(unused) = Object::decode(delta)
         {
@@ -276,6 +326,8 @@ impl Write {
             let delta = Object::of_context(dots).encode();
             cx.notify(node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::Unused });
         }
+
+        // If another replica has bound the write, this one has not been sent that delta yet.
         if !self.is_unbound() {
             self.send(cx, node);
         }

@@ -1,11 +1,14 @@
-//! The actors under which a coordinator binds the sloppy writes that reach no primary.
+//! Lets a coordinator bind a sloppy write without a session, when it reaches no primary.
 //!
-//! Shape: an *author* writes one key, and keeps the merge of its deltas in place of the row. So its
-//! next put replaces its last one, and its next addition continues its total. A write takes an
-//! author, and returns it when it is acknowledged.
-//! Source: docs/design/requests.md#sloppy-writes.
+//! Binding needs an actor, and all that this actor has written to the key before: a second addition
+//! to a counter must state the total of both. A primary finds that in its row. The coordinator has
+//! no row, so it makes up an actor for this one key, a *hint author*, and remembers the merge of
+//! its deltas. A write takes an idle author of its key or a new one, and gives it back when it has
+//! succeeded. Reusing authors keeps the key's context small.
+//!
 //! Invariant: the author of a failed write is never used again, so no later total includes a
 //! refused addition.
+//! Source: docs/design/requests.md#sloppy-writes.
 
 use std::collections::BTreeMap;
 
@@ -18,12 +21,14 @@ use shoal_protocol::time::{Day, Hlc};
 
 use crate::quorum::ClusterView;
 
+/// The hint authors of one coordinator.
 #[derive(Debug)]
 pub(crate) struct HintAuthors {
     seed: u64,
     limits: Limits,
     created_count: u64,
     hlc: Hlc,
+    /// The authors that no write uses now, by their key.
     idle: BTreeMap<Place, Vec<HintAuthor>>,
     idle_bytes: usize,
 }
@@ -31,7 +36,9 @@ pub(crate) struct HintAuthors {
 #[derive(Debug)]
 pub(super) struct HintAuthor {
     actor: Actor,
+    /// The day on which the actor ends. Tombstone GC can forget it some time after that.
     last_day: Day,
+    /// The merge of all deltas of this author.
     written: Object,
 }
 
@@ -56,6 +63,8 @@ impl HintAuthors {
         operation: &Operation,
         observed: Option<&Context>,
     ) -> Result<(Object, HintAuthor), RequestError> {
+        // Decide what the operation replaces. Without a context, that is all that this author has
+        // written.
         let mut author = self.take(cluster, place);
         let wall = cluster.now.wall;
         let known = author.written.context();
@@ -66,13 +75,15 @@ impl HintAuthors {
             {
                 seen.clone()
             }
-            // Only a value can be replaced by its context alone.
+            // Other operations must find what they remove, so they get the part of the context that
+            // this author knows.
             Some(seen) => known.minus(&known.minus(seen)),
         };
         if observed.is_some() && author.written.resets_unseen(operation, &seen) {
             return Err(RequestError::CounterChanged);
         }
 
+        // Make the delta, and check it as a replica would if it held only this author's writes.
         self.hlc = self.hlc.next_write(wall);
         let prev = known.max(author.actor);
         let dot = Dot { actor: author.actor, n: prev + operation.dots_count() };
@@ -109,6 +120,7 @@ impl HintAuthors {
         self.idle.entry(place).or_default().push(author);
     }
 
+    /// Returns an idle author of the key, or a new one. An author from an earlier day is dropped.
     fn take(&mut self, cluster: ClusterView<'_>, place: &Place) -> HintAuthor {
         let last_day = cluster.calendar.day_at(cluster.now.wall).plus(1);
         if let Some(authors) = self.idle.get_mut(place)
@@ -138,11 +150,11 @@ impl HintAuthors {
 
 impl HintAuthor {
     fn weight(&self, place: &Place) -> usize {
-        // The smallest vector has room for four.
+        // The first allocation of a `Vec` has room for four authors.
         4 * size_of::<Self>() + place.collection.len() + place.key.len() + self.written.weight()
     }
 }
 
-/// Beyond this, all authors are forgotten. Guess: it keeps busy keys from getting an actor for each
-/// write.
+/// Memory of idle authors beyond which all are forgotten. Guess. With less, a long outage would
+/// leave more actors in the contexts of busy keys. More is memory that no client's share counts.
 const IDLE_BYTES_MAX: usize = 8 << 20;

@@ -1,23 +1,59 @@
-//! The content of a write, and the request with which each replica gets it.
+//! The content of a write, and the request with which each node gets it.
+//!
+//! ```text
+//!            a replica makes the delta          the client has its response,
+//!            (`binding`)                        and no node needs the delta
+//!  Unbound ---------------------------> Bound -------------------------------> Sent
+//! ```
+//!
+//! The write of a client with a session begins as `Bound`.
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Context;
 use shoal_protocol::client::OfflineTerms;
 use shoal_protocol::id::{Actor, NodeId};
-use shoal_protocol::object::{Operation, SeenTotals};
+use shoal_protocol::object::{Object, Operation, SeenTotals};
 use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
 use shoal_protocol::time::{Hlc, WallTime};
 
-/// The content of a write, as long as a replica may still need it.
+/// What a write stores, and what its response says about that.
+#[derive(Debug)]
+pub(super) struct WriteContent {
+    pub(super) payload: Payload,
+    /// Why replicas get the delta. Unless this is `Write`, even the first one applies it without a
+    /// check.
+    pub(super) cause: ApplyCause,
+    /// The version for the response; `None` until the operation is bound, and after the response.
+    pub(super) version: Option<WriteVersion>,
+    /// Whether the response contains the delta, for a client that merges it into its own copy.
+    pub(super) returns_delta: bool,
+}
+
+/// The version of a write: its context, which does the work of Dynamo's vector clock, and its date.
+#[derive(Clone, Debug, Default)]
+pub(super) struct WriteVersion {
+    pub(super) context: Context,
+    pub(super) hlc: Hlc,
+}
+
+/// The change itself, as long as a node may still need it.
 #[derive(Debug)]
 pub(crate) enum Payload {
-    /// Bound by the client's session or by a replica. Every replica gets these bytes. `visitor` is
-    /// the session, if its client can write without it. `must_win` is as in `client::Write`, and
-    /// `None` unless a session writes an `lww` value.
-    Bound { delta: Bytes, visitor: Option<Actor>, must_win: Option<bool>, has_read: bool },
-    /// Not bound yet. A replica on another node only binds the operation; this node's own replica
-    /// binds and applies it in one step, which is called minting.
+    /// A delta with its version. Every replica gets these same bytes.
+    Bound {
+        delta: Bytes,
+        /// The session that has bound the delta, if its client could also write without one. A key
+        /// whose context has too many sessions then refuses a new one.
+        visitor: Option<Actor>,
+        /// Set if a session writes a last-write-wins value. If true, the validating replica refuses
+        /// the value when a stored one with a later date would hide it.
+        must_win: Option<bool>,
+        /// Whether the delta is a patch that is based on a read; see `client::Write`.
+        has_read: bool,
+    },
+    /// An operation that a replica has yet to turn into a delta. `ReplicaRequest::Bind` explains
+    /// the fields.
     Unbound {
         operation: Box<Operation>,
         observed: Option<Context>,
@@ -42,6 +78,22 @@ pub(crate) enum WriteRole {
     Apply(ApplyCause),
     /// Keep the delta as a hint for a primary that cannot be reached.
     StoreHint { target: NodeId },
+}
+
+impl WriteContent {
+    /// Returns the delta for the response; empty unless the client has asked for it.
+    pub(super) fn delta_for_client(&self) -> Bytes {
+        match &self.payload {
+            Payload::Bound { delta, .. } if self.returns_delta => delta.clone(),
+            Payload::Bound { .. } | Payload::Unbound { .. } | Payload::Sent => Bytes::new(),
+        }
+    }
+}
+
+impl WriteVersion {
+    pub(super) fn of(delta: &Object) -> Self {
+        Self { context: delta.context().clone(), hlc: delta.hlc_max() }
+    }
 }
 
 impl Payload {
@@ -105,6 +157,8 @@ impl Payload {
                         offline,
                         seen_totals,
                     },
+                    // Only the coordinator's own replica gets an unbound operation in another role.
+                    // It binds, checks and applies it in one step.
                     WriteRole::Validate | WriteRole::Apply(_) | WriteRole::StoreHint { .. } => {
                         ReplicaRequest::Mint {
                             place,

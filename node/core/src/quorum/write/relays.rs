@@ -1,18 +1,29 @@
-//! Relays: a write crosses to each other region once, and a holder there passes it on to its
-//! replica set.
+//! Relays: a write crosses to each other region once, and a primary there passes it on.
 //!
-//! Shape: the first coordinator has a `FarRegion` for each set that is not its own. The relay runs
-//! a `Write` without validation, and responds with the acks that it has collected. While the quorum
-//! needs a region, a relay that fails or is silent is followed by the next holder.
+//! Links between regions are slow and costly. So the coordinator sends the validated delta to only
+//! one primary of each other region, the *relay*. The relay runs a `Write` of its own for its
+//! region, without a validation, and responds with the acks that it has collected. The coordinator
+//! counts them like any other acks.
+//!
+//! ```text
+//!         region eu          |          region us
+//!   n2 <--- n1 (coordinator) -----> n4 (relay) ---> n5
+//!   n3 <----+                |       +------------> n6
+//! ```
+//!
+//! If the write needs a quorum in that region, and the relay fails or is silent, the next primary
+//! is asked to relay. Otherwise there is one attempt, and a region that has missed the write gets
+//! it by handoff.
+//!
+//! Invariant: a primary is asked either directly or as a relay, because a refusal does not say
+//! which request it is for.
 //! Source: docs/design/regions.md#levels-and-relays.
-//! Invariant: an owner is asked either directly or as a relay, because a refusal does not say which
-//! request it is for.
 
 use std::time::Duration;
 
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
-use shoal_protocol::peer::{PeerResponse, Refusal, RelayedAck, ReplicaRequest};
+use shoal_protocol::peer::{Applied, PeerResponse, Refusal, RelayedAck, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
 use super::Write;
@@ -25,14 +36,20 @@ pub(super) struct Relays {
     regions: Vec<FarRegion>,
     /// Whether the write has passed validation, or a fallback holds it.
     pub(super) may_send: bool,
+    /// If this node is itself a relay: the acks to report to its sender. `None` once the two nodes
+    /// have different views.
+    pub(super) collected_acks: Option<Vec<RelayedAck>>,
 }
 
+/// The state of the write in one other region.
 #[derive(Debug, Default)]
 struct FarRegion {
     name: String,
+    /// The primaries of the key in this region.
     owners: Vec<NodeId>,
     /// The owners that were asked to relay under the present view.
     asked: Vec<NodeId>,
+    /// The relays that have not responded yet.
     waiting: Vec<NodeId>,
     /// When the next relay may be asked; `None` before the first one.
     next_at: Option<Instant>,
@@ -61,6 +78,7 @@ impl Relays {
                 }
             }
         }
+        // A relay that has failed under an earlier view may be asked again.
         for region in &mut self.regions {
             region.asked.clone_from(&region.waiting);
         }
@@ -70,6 +88,7 @@ impl Relays {
         self.regions.iter().flat_map(|region| &region.owners)
     }
 
+    /// Returns whether `node` gets the write through a relay, or is one.
     pub(super) fn lists(&self, node: NodeId) -> bool {
         self.regions.iter().any(|region| region.owners.contains(&node))
     }
@@ -84,8 +103,8 @@ impl Relays {
         self.regions.iter().any(|region| !region.waiting.is_empty())
     }
 
-    /// Returns one owner of each region in which none `has` the write. In the others, the relay
-    /// notes the handoffs.
+    /// Returns one primary, if possible a reachable one, of each region in which none `has` the
+    /// write. In the other regions, the relay notes the handoffs.
     pub(super) fn handoff_targets(
         &self,
         cluster: ClusterView<'_>,
@@ -101,7 +120,8 @@ impl Relays {
 }
 
 impl FarRegion {
-    /// Returns the owner to ask next. The order differs between partitions, which spreads the load.
+    /// Returns the next primary to ask as a relay. Those that are suspected or catching up come
+    /// last. The order of the others differs between partitions, which spreads the load.
     fn candidate(&self, cluster: ClusterView<'_>) -> Option<NodeId> {
         let left = self
             .owners
@@ -126,16 +146,34 @@ impl Write {
         let info = Scope::Relay.keyspace(cluster, place.keyspace)?;
         let wanted = validate::Wanted { w, quorum: Some(quorum), scope: Scope::Relay };
         let payload = Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
-        Ok(Self {
-            cause,
-            relayed_acks: Some(Vec::new()),
-            ..Self::new(cluster, info, place, wanted, payload)?
-        })
+        let mut write = Self::new(cluster, info, place, wanted, payload)?;
+        write.content.cause = cause;
+        write.relays.collected_acks = Some(Vec::new());
+        Ok(write)
+    }
+
+    /// Starts the write of a relay. It was validated in the region of its sender, so all primaries
+    /// get it at once.
+    pub(super) fn start_as_relay(&mut self, cx: &mut OpContext<'_>) -> Step {
+        self.replicate(cx);
+        self.decide(cx)
+    }
+
+    /// Keeps an ack for the response, if this node is a relay.
+    pub(super) fn collect_relayed_ack(&mut self, from: NodeId, applied: &Applied) {
+        if let Some(acks) = &mut self.relays.collected_acks {
+            acks.push(RelayedAck {
+                node: from,
+                kept_for: self.fallbacks.primary_of(from),
+                applied: applied.clone(),
+            });
+        }
     }
 
     /// Returns the response to the `Relay` request that this write serves.
     pub(crate) fn relay_response(&mut self) -> PeerResponse {
-        self.relayed_acks
+        self.relays
+            .collected_acks
             .take()
             .map_or(PeerResponse::Refused(Refusal::UnknownView), PeerResponse::Relayed)
     }
@@ -147,7 +185,8 @@ impl Write {
 
     /// Asks the relays that are due, and stops counting on the regions that have none left.
     pub(super) fn send_to_relays(&mut self, cx: &mut OpContext<'_>) {
-        let (Payload::Bound { delta, .. }, true) = (&self.payload, self.relays.may_send) else {
+        let (Payload::Bound { delta, .. }, true) = (&self.content.payload, self.relays.may_send)
+        else {
             return;
         };
         let now = cx.cluster.now.instant;
@@ -157,6 +196,8 @@ impl Write {
         for region in &mut self.relays.regions {
             let is_needed = is_running && region.owners.iter().any(|node| self.tally.awaits(*node));
             match region.candidate(cx.cluster) {
+                // The first relay is always asked. A further one is asked only if the quorum needs
+                // this region, and the last one has failed or had its time.
                 Some(node) if region.next_at.is_none_or(|at| is_needed && at <= now) => {
                     region.asked.push(node);
                     region.waiting.push(node);
@@ -171,12 +212,13 @@ impl Write {
                         ReplicaRequest::Relay {
                             place,
                             delta,
-                            cause: self.cause,
-                            w: self.w,
-                            quorum: self.mode,
+                            cause: self.content.cause,
+                            w: self.quorum.w,
+                            quorum: self.quorum.mode,
                         },
                     );
                 }
+                // No relay is left, so no ack will come from this region.
                 None if region.waiting.is_empty() => {
                     for owner in &region.owners {
                         self.tally.lose(*owner);
@@ -187,11 +229,11 @@ impl Write {
             wake = wake.into_iter().chain(region.next_at.filter(|at| is_needed && *at > now)).min();
         }
 
-        // An operation has only one timer.
+        // An operation has only one timer, so set it to the earliest time that the write needs.
         if let Some(at) = wake {
             let others = [
-                self.hedge_at.filter(|at| *at > now),
-                (!self.behind.is_empty()).then_some(now + VIEW_RETRY),
+                self.fallbacks.hedge_at.filter(|at| *at > now),
+                (!self.replicas.to_retry.is_empty()).then_some(now + VIEW_RETRY),
             ];
             cx.wake_at(others.into_iter().flatten().fold(at, Ord::min));
         }
@@ -205,6 +247,8 @@ impl Write {
         response: Option<PeerResponse>,
     ) -> Step {
         let now = cx.cluster.now.instant;
+        // Decide when the next relay of the region may be asked: at once, or after the two nodes
+        // have exchanged their views.
         if let Some(region) =
             self.relays.regions.iter_mut().find(|region| region.waiting.contains(&from))
         {
@@ -220,28 +264,33 @@ impl Write {
 
         if let Some(PeerResponse::Relayed(acks)) = response {
             for RelayedAck { node, kept_for, applied } in acks {
-                // Two relays can give one node different roles. Its disk must count only once.
-                let is_free =
-                    self.fallbacks.primary_of(node).is_none() && !self.primaries.contains(&node);
+                // After a change of the layout, two relays can report one node in different roles:
+                // as a primary and as a fallback, or as the fallback of two primaries. Its disk
+                // must count only once.
+                let has_no_role = self.fallbacks.primary_of(node).is_none()
+                    && !self.replicas.primaries.contains(&node);
                 match kept_for {
-                    None if is_free => {}
+                    None if has_no_role => {}
                     Some(primary)
-                        if is_free && !self.relays.lists(node) && self.relays.lists(primary) =>
+                        if has_no_role
+                            && !self.relays.lists(node)
+                            && self.relays.lists(primary) =>
                     {
                         self.fallbacks.assign(node, primary);
                     }
                     Some(_) | None => continue,
                 }
-                self.acked(cx, node, applied);
+                self.count_ack(cx, node, applied);
             }
         }
 
         let step = self.decide(cx);
-        self.settle(cx, false);
+        self.try_settle(cx);
         step
     }
 }
 
-/// How long a relay may take beyond the round trip before the next one is asked as well. Guess: as
-/// for a validator.
+/// How long a relay may take beyond the round trip before the next one is asked as well. Guess. A
+/// shorter time sends more second copies between regions; a longer one stalls writes whose relay
+/// has died.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(200);

@@ -1,10 +1,14 @@
-//! Restricted writes: those that only `create`, `delete` or a grant with `fields=` allows.
+//! Restricted writes: those of a client that may only create keys, only delete them, or only change
+//! certain fields.
 //!
-//! Shape: a delta or a context can name any part of a key, so its form proves nothing. The
-//! coordinator reads the key, with all that the write names, and tries the write on that copy.
+//! The form of a request does not show whether it keeps to such a *restriction*. A put creates a
+//! key or replaces it, depending on what is stored, and a context can remove any field. So the
+//! coordinator holds a *trial* before the write starts: it reads the key from a quorum, applies the
+//! write to that copy in memory, and checks what has changed.
+//!
+//! Invariants: the write starts only if the trial meets a restriction. Only a client with the right
+//! to delete can remove what the copy lacked.
 //! Source: docs/design/login.md#restricted-writes.
-//! Invariants: the write starts only if the trial meets a restriction. Only `delete` can remove
-//! what the copy lacked.
 
 use shoal_protocol::access::{Restriction, WriteRefusal};
 use shoal_protocol::causality::{Context, Dot, EncodedContext};
@@ -19,6 +23,7 @@ use super::payload::Payload;
 use crate::quorum::{ClusterView, Scope, validate};
 use crate::rules::Rule;
 
+/// What the trial of a write needs, until its read has ended.
 #[derive(Debug)]
 pub(super) struct PendingTrial {
     /// The events of other actors that the write names. A read that lacks some would not show its
@@ -28,8 +33,8 @@ pub(super) struct PendingTrial {
 }
 
 impl Write {
-    /// Lets this write start only if it meets one of the `restrictions`. They have `Delete` only
-    /// for a removal.
+    /// Lets this write start only if it meets one of the `restrictions`. The caller includes
+    /// `Delete` in them only if the write is a removal.
     pub(crate) fn restrict(
         &mut self,
         cluster: ClusterView<'_>,
@@ -37,37 +42,40 @@ impl Write {
         restrictions: Vec<Restriction>,
     ) -> Result<(), RequestError> {
         let info = validate::keyspace(cluster, self.place.keyspace)?;
-        let reach = match &self.payload {
+
+        // The *reach* of a write is all events that it names, and could therefore remove.
+        let reach = match &self.content.payload {
             Payload::Bound { delta, .. } => Some(decode(delta)?.reach()),
             Payload::Unbound { offline: Some(terms), .. } => Some(decode(&terms.removal)?.reach()),
             Payload::Unbound { observed, .. } => observed.clone(),
             Payload::Sent => None,
         };
-        // A key of an expiring keyspace has one value, and forgets its events. Without a context, a
-        // delete removes all.
+        // A key of an expiring keyspace has one value and forgets its events, so they need not be
+        // read. And a delete without a context removes the whole key, which needs no trial.
         let reach = reach.filter(|_| info.spec.ttl_max_s().is_none());
         if reach.is_none() && restrictions.contains(&Restriction::Delete) {
             return Ok(());
         }
 
-        // The trial of the next write must see this one.
+        // The trial of the next write must see this one, or a client could create the same key
+        // twice. So the write gets a strict quorum of at least the keyspace's size and level.
         if restrictions != [Restriction::Delete] {
-            let scope = Scope::Client(self.scope.level().max(info.spec.level));
+            let scope = Scope::Client(self.quorum.scope.level().max(info.spec.level));
             let wanted = validate::Wanted {
-                w: self.w.filter(|_| !self.weak),
+                w: self.quorum.w.filter(|_| !self.quorum.is_weak),
                 quorum: Some(QuorumMode::Strict),
                 scope,
             };
-            let payload = std::mem::replace(&mut self.payload, Payload::Sent);
-            let strict = Self::new(cluster, info, self.place.clone(), wanted, payload)?;
-            *self = Self {
-                bound: self.bound.take(),
-                returns_delta: self.returns_delta,
-                is_relaxed: false,
-                ..strict
-            };
+            let payload = std::mem::replace(&mut self.content.payload, Payload::Sent);
+            let mut strict = Self::new(cluster, info, self.place.clone(), wanted, payload)?;
+            strict.content.version = self.content.version.take();
+            strict.content.returns_delta = self.content.returns_delta;
+            strict.is_relaxed = false;
+            *self = strict;
         }
 
+        // The read must show all of the reach, except for the session's own events. These include
+        // the write itself, which no replica has yet.
         let reach = reach.unwrap_or_default();
         let mut own = Context::default();
         own.insert_range(session, 0, reach.max(session));
@@ -79,7 +87,12 @@ impl Write {
     /// Returns the read that `try_on` needs, if any.
     pub(crate) fn read_for_trial(&self) -> Option<Get> {
         let min_ctx = Some(self.trial.as_ref()?.named.clone());
-        Some(Get { place: self.place.clone(), r: None, min_ctx, level: Some(self.scope.level()) })
+        Some(Get {
+            place: self.place.clone(),
+            r: None,
+            min_ctx,
+            level: Some(self.quorum.scope.level()),
+        })
     }
 
     /// Tries a restricted write on the result of that read. Returns an error if it must not start.
@@ -98,8 +111,8 @@ impl Write {
             Ok(_) => return Err(UNREADABLE),
         };
 
-        // A sealed context also proves its gaps, and the write of a gap can be in a hint or on its
-        // way.
+        // No replica has some of the events that the write names. They can still arrive, from a
+        // hint for example, and the write would then remove content that the trial has not seen.
         let lacks_events = read.is_err();
         let delta = self.pin_to(&found, wall)?;
         let trial = TrialWrite::new(&found, &delta, spec, wall);
@@ -118,7 +131,9 @@ impl Write {
             }
         })?;
 
-        if let Payload::Bound { delta: sent, .. } = &mut self.payload
+        // The trial has ignored any values that the delta brings under dots that are already
+        // removed. Make sure that replicas ignore them, too.
+        if let Payload::Bound { delta: sent, .. } = &mut self.content.payload
             && let Some(correction) = trial.correction()
         {
             *sent = merge(&delta, &correction).encode();
@@ -126,15 +141,17 @@ impl Write {
         Ok(())
     }
 
-    /// Keeps an operation from replacing what arrives after `found`. Returns the delta of the write
-    /// at a replica with that object.
+    /// Returns the delta that the write would have at a replica with the object `found`. An
+    /// operation without a context gets that of `found`, so that it cannot replace anything that
+    /// arrives after the trial.
     fn pin_to(&mut self, found: &Object, wall: WallTime) -> Result<Object, RequestError> {
-        match &mut self.payload {
+        match &mut self.content.payload {
             Payload::Bound { delta, .. } => decode(delta),
             Payload::Unbound { operation, observed, is_blind, offline, seen_totals, .. } => {
                 *is_blind = false;
                 let seen = observed.get_or_insert_with(|| found.context().clone());
 
+                // Bind the operation as a replica would. This delta serves only the trial.
                 let date = offline
                     .as_ref()
                     .map(|terms| terms.date)
@@ -158,7 +175,8 @@ fn decode(object: &bytes::Bytes) -> Result<Object, RequestError> {
     Object::decode_shared(object).map_err(|_| UNREADABLE)
 }
 
-/// Binds an operation for its trial. It outlasts all real actors, so no floor of a context makes
-/// the write look like a repetition.
+/// The actor under which an operation is bound for its trial. It ends later than all real actors,
+/// so no context counts its dots as seen and purged.
 const TRIAL_ACTOR: Actor = Actor::session(0x7fff, 0);
+/// The error for a trial whose object or delta cannot be decoded.
 const UNREADABLE: RequestError = RequestError::Unavailable { replied: 0, needed: 1, region: None };

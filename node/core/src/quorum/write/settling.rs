@@ -1,72 +1,108 @@
-//! Settles a write for hinted handoff, after its response: notes the replicas that may miss it, and
-//! the replica that can deliver it.
+//! Settles a write after its response: notes the primaries that have missed it, for hinted handoff.
+//!
+//! Suppose that n1 and n2 have acknowledged a write, and n3 has not. In Dynamo (§4.6), a fourth
+//! node would keep a copy for n3. Shoal stores such *hints* only if the quorum needs them
+//! (`sloppy_quorum`). Otherwise it notes a *pending handoff* at n1: "n3 may lack the changes of
+//! this partition from this position of your change feed on". n1 has the data anyway, and delivers
+//! it when n3 can be reached (`repair::hinted_handoff`).
+//!
+//! A write that has responded and still waits for acks *lingers*. It costs memory, so a busy
+//! coordinator settles it at once (`OpContext::may_linger`). A replica that was only slow then gets
+//! the write a second time, which does no harm.
+//!
+//! Source: docs/design/repair.md#hinted-handoff.
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
-use shoal_protocol::id::NodeId;
+use shoal_protocol::id::{Lsn, NodeId};
 
-use super::super::{OpContext, PendingHandoff, Scope};
 use super::payload::Payload;
 use super::{Write, WriteStage};
+use crate::quorum::{ClusterView, OpContext, PendingHandoff, Scope};
 
 impl Write {
-    /// Notes the primaries that missed a completed write, once no more acks are expected. Until
-    /// then, frees the delta if possible. `is_over` says that the time to wait for acks has ended.
-    pub(super) fn settle(&mut self, cx: &mut OpContext<'_>, is_over: bool) {
+    /// Settles a write that has responded, unless it can wait for further acks.
+    pub(super) fn try_settle(&mut self, cx: &mut OpContext<'_>) {
         if self.stage != WriteStage::Responded {
             return;
         }
-
-        if self.behind.is_empty() && self.binders.is_empty() && self.validators.at().is_none() {
-            self.payload = Payload::Sent;
-            self.place = Place { collection: Bytes::new(), key: Bytes::new(), ..self.place };
-            self.bound = None;
-        }
-
-        if !is_over
-            && cx.may_linger
-            && (!self.waiting.is_empty() || !self.behind.is_empty() || self.relays.is_waiting())
-        {
-            return;
-        }
-        self.stage = WriteStage::Settled;
-
-        let has = |node: &NodeId| self.acks.counts(*node, cx.cluster.replaced);
-        let far = self.relays.handoff_targets(cx.cluster, has);
-        // If coordinators chose different nodes, `target` would get each missed object several
-        // times.
-        let can_give = |node: &NodeId| has(node) && cx.cluster.alive.contains(node);
-        let by = self
-            .primaries
-            .iter()
-            .copied()
-            .find(can_give)
-            .or_else(|| self.primaries.iter().copied().find(has));
-        let Some((by, lsn)) = by.and_then(|by| Some((by, self.acks.lsn(by)?))) else {
-            return self.request_anti_entropy(cx, &far);
-        };
-
-        let lsn = Some(lsn);
-        let near = self
-            .primaries
-            .iter()
-            .copied()
-            .filter(|node| !has(node) && !self.fallbacks.has_hint_for(*node));
-        for target in near.chain(far) {
-            cx.note_pending_handoff(PendingHandoff { target, partition: self.partition, by, lsn });
+        self.free_delta();
+        if !(cx.may_linger && self.expects_acks()) {
+            self.settle(cx);
         }
     }
 
-    /// Lets every pair of replicas run anti-entropy on the partition, if no replica has
+    /// Settles a write that has responded, without waiting for the acks that are missing.
+    pub(super) fn settle_now(&mut self, cx: &mut OpContext<'_>) {
+        if self.stage == WriteStage::Responded {
+            self.free_delta();
+            self.settle(cx);
+        }
+    }
+
+    fn expects_acks(&self) -> bool {
+        !self.replicas.waiting.is_empty()
+            || !self.replicas.to_retry.is_empty()
+            || self.relays.is_waiting()
+    }
+
+    /// Frees the delta and the key, unless the write may have to be sent to another node.
+    fn free_delta(&mut self) {
+        let may_send_again = !self.replicas.to_retry.is_empty()
+            || !self.replicas.binding.is_empty()
+            || self.validators.current().is_some();
+        if !may_send_again {
+            self.content.payload = Payload::Sent;
+            self.content.version = None;
+            self.place = Place { collection: Bytes::new(), key: Bytes::new(), ..self.place };
+        }
+    }
+
+    /// Notes a pending handoff for each primary that may lack the write.
+    fn settle(&mut self, cx: &mut OpContext<'_>) {
+        self.stage = WriteStage::Settled;
+
+        let replaced = cx.cluster.replaced;
+        let has_write = |node: &NodeId| self.acks.counts(*node, replaced);
+        let remote_targets = self.relays.handoff_targets(cx.cluster, has_write);
+        let Some((by, lsn)) = self.handoff_source(cx.cluster) else {
+            return self.request_anti_entropy(cx, &remote_targets);
+        };
+
+        // A primary for which a fallback holds a hint gets the write from that fallback.
+        let primaries = self.replicas.primaries.iter().copied();
+        let local_targets =
+            primaries.filter(|node| !has_write(node) && !self.fallbacks.has_hint_for(*node));
+        for target in local_targets.chain(remote_targets) {
+            let handoff = PendingHandoff { target, partition: self.partition, by, lsn: Some(lsn) };
+            cx.note_pending_handoff(handoff);
+        }
+    }
+
+    /// Returns the primary that is to deliver the write, and the write's position in its change
+    /// feed; `None` if no primary has acknowledged it.
+    fn handoff_source(&self, cluster: ClusterView<'_>) -> Option<(NodeId, Lsn)> {
+        // Take the first one in the preference list, not the quickest. If coordinators chose
+        // different nodes, each of these would send the target the same objects.
+        let primaries = &self.replicas.primaries;
+        let has_write = |node: &&NodeId| self.acks.counts(**node, cluster.replaced);
+        let reachable =
+            primaries.iter().find(|node| has_write(node) && cluster.alive.contains(*node));
+        let source = *reachable.or_else(|| primaries.iter().find(has_write))?;
+        Some((source, self.acks.lsn(source)?))
+    }
+
+    /// Lets every pair of replicas run anti-entropy on the partition, if no primary has
     /// acknowledged the write and any of them may have it. This happens to a coordinator that can
     /// send to the replicas and receives nothing from them.
-    fn request_anti_entropy(&self, cx: &mut OpContext<'_>, far: &[NodeId]) {
-        // The sender of a relay hands the write off.
-        if !self.may_apply() || self.scope == Scope::Relay {
+    fn request_anti_entropy(&self, cx: &mut OpContext<'_>, remote_targets: &[NodeId]) {
+        // If a relay reports no ack, its sender hands the write off.
+        if !self.may_take_effect() || self.quorum.scope == Scope::Relay {
             return;
         }
-        for (index, by) in self.primaries.iter().enumerate() {
-            for target in self.primaries[index + 1..].iter().chain(far) {
+        let primaries = &self.replicas.primaries;
+        for (index, by) in primaries.iter().enumerate() {
+            for target in primaries[index + 1..].iter().chain(remote_targets) {
                 cx.note_pending_handoff(PendingHandoff {
                     target: *target,
                     partition: self.partition,

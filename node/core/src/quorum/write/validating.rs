@@ -1,163 +1,141 @@
-//! The first half of a write: finds a replica that validates it, then sends it to all other
-//! primaries.
+//! What a write does when a replica refuses it, or when the validating replica is slow or lost.
+//!
+//! There are two kinds of refusals. `Refusal::Request` is about the write itself, which has the
+//! wrong type, for example. Another replica would say the same, so the error goes to the client.
+//! All other refusals are about the replica, such as a failed disk, and the next primary is asked.
 //!
 //! Invariant: a refusal reaches the client only if no replica can have accepted the write.
+//! Source: docs/design/requests.md#writes.
 
-use shoal_protocol::client::brings_content;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::peer::{ApplyCause, Refusal};
+use shoal_protocol::peer::Refusal;
 
 use super::Write;
+use super::payload::Payload;
 use crate::quorum::tally::QuorumVerdict;
-use crate::quorum::write::payload::Payload;
 use crate::quorum::{OpContext, Step, VIEW_RETRY};
 
 impl Write {
-    pub(super) fn send_to_next_validator(&mut self, cx: &mut OpContext<'_>) -> Step {
-        if let Some(node) = self.validators.next(cx.cluster) {
-            self.send(cx, node);
-            if let Some(at) = self.validators.until() {
-                cx.wake_at(at);
-            }
-            Step::Pending
-        } else if self.validators.back() {
-            Step::Pending
-        } else {
-            self.not_validated(cx)
-        }
-    }
-
-    /// Asks the next replica to validate the write, because the current one is too slow.
-    pub(super) fn pass_by(&mut self, cx: &mut OpContext<'_>) -> Step {
-        self.validators.pass_by();
+    /// Asks the next replica to validate the write as well, because the current one is slow.
+    pub(super) fn hedge_validation(&mut self, cx: &mut OpContext<'_>) -> Step {
+        self.validators.mark_current_slow();
         self.send_to_next_validator(cx)
     }
 
-    /// Continues a write that no primary has validated. Fallbacks can still hold it, unless a
-    /// primary has refused it for its content, for lack of space, or for the load of its sender:
-    /// hints are not checked when they are delivered.
-    fn not_validated(&mut self, cx: &mut OpContext<'_>) -> Step {
-        let may_hint = self.fallbacks.left() > 0 && !self.is_unfit;
-        if may_hint && let Err(error) = self.bind_for_fallbacks(cx) {
-            return self.respond(Err(error));
-        }
-        if may_hint && let Payload::Bound { delta, .. } = &self.payload {
-            let quotas = cx.cluster.quotas;
-            let now = cx.cluster.now.instant;
-            if self.cause != ApplyCause::Restore
-                && let Err(error) = quotas
-                    .admit_unread(now, &self.place, delta.len(), brings_content(delta))
-                    .and_then(|()| quotas.throttle_new_row(now, &self.place, delta.len()))
-            {
-                return self.respond(Err(if self.may_apply() {
-                    self.outcome_unknown()
-                } else {
-                    error
-                }));
+    /// Continues after the validating replica was lost.
+    pub(super) fn on_validator_lost(&mut self, cx: &mut OpContext<'_>) -> Step {
+        match self.content.payload {
+            // The same delta counts once, even if the lost replica has stored it.
+            Payload::Bound { .. } => self.send_to_next_validator(cx),
+            Payload::Unbound { .. } if !self.outcome.may_be_stored => {
+                self.send_to_next_validator(cx)
             }
-            for primary in std::mem::take(&mut self.others) {
-                self.tally.lose(primary);
-            }
-            return self.decide(cx);
-        }
-        self.respond(Err(self.outcome_unknown()))
-    }
-
-    /// Notes that `node` has validated the delta, and sends it to all others.
-    pub(super) fn validated_by(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
-        self.may_be_stored = true;
-        self.relays.may_send = true;
-        if !self.validators.open(node) {
-            return;
-        }
-        self.others.remove(&node);
-        self.spread(cx);
-    }
-
-    /// Sends the delta to all primaries that were not asked yet.
-    pub(super) fn spread(&mut self, cx: &mut OpContext<'_>) {
-        self.may_be_stored = true;
-        self.relays.may_send = true;
-        for other in std::mem::take(&mut self.others) {
-            if self.waiting.contains(&other) {
-                // This replica was asked to validate or to bind the write, and has not responded.
-            } else if cx.cluster.alive.contains(&other) {
-                self.send(cx, other);
-            } else {
-                self.tally.lose(other);
-            }
-        }
-        if self.fallbacks.left() > 0 {
-            let at = cx.cluster.after_crossing(self.waiting.iter().copied()) + cx.hedge.delay();
-            self.hedge_at = Some(at);
-            cx.wake_at(at);
+            // The lost replica may have made a delta of the operation and stored it. A second
+            // replica would make another delta, and an addition to a counter would count twice.
+            Payload::Unbound { .. } | Payload::Sent => self.fail(),
         }
     }
 
-    pub(super) fn refused(
+    /// Continues when every reachable primary has been asked, and none has validated the write.
+    pub(super) fn on_no_validator_left(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.validators.return_to_slow() {
+            return Step::Pending;
+        }
+        self.write_to_fallbacks_only(cx)
+    }
+
+    /// Handles the refusal of a primary or a fallback.
+    pub(super) fn on_refusal(
         &mut self,
         cx: &mut OpContext<'_>,
         from: NodeId,
         refusal: Refusal,
     ) -> Step {
+        // The two nodes disagree about the layout. They exchange their views, and the write tries
+        // the same node again.
         if refusal == Refusal::UnknownView {
             cx.exchange_metadata(from);
-            self.behind.insert(from);
+            self.replicas.to_retry.insert(from);
             cx.wake_at(cx.cluster.now.instant + VIEW_RETRY);
             return Step::Pending;
         }
+        self.note_reason(cx, from, &refusal);
 
-        if refusal == Refusal::Full && self.fallbacks.primary_of(from).is_some() {
-            self.fallbacks.note_full();
-        } else if refusal == Refusal::Full {
-            cx.full_replicas.note(from, cx.cluster.now.instant);
-            self.is_unfit = true;
+        // The write no longer waits for this slow replica: another one was asked in its place.
+        if self.validators.remove_slow(from) {
+            return Step::Pending;
         }
-        self.is_unfit |= matches!(
+        if self.validators.current() == Some(from) {
+            return self.on_validator_refusal(cx, from, refusal);
+        }
+
+        // The validation is over. A refusal now only means one ack less.
+        self.stop_counting_on(from);
+        self.decide(cx)
+    }
+
+    /// Remembers what a refusal means for the error of this write, and for later writes.
+    fn note_reason(&mut self, cx: &mut OpContext<'_>, from: NodeId, refusal: &Refusal) {
+        if *refusal == Refusal::Full {
+            if self.fallbacks.primary_of(from).is_some() {
+                self.fallbacks.note_full();
+            } else {
+                cx.full_replicas.note(from, cx.cluster.now.instant);
+                self.outcome.was_rejected = true;
+            }
+        }
+        self.outcome.was_rejected |= matches!(
             refusal,
             Refusal::Behind | Refusal::Malformed | Refusal::Request(_) | Refusal::Overloaded { .. }
         );
-        if self.validators.close(from) {
-            return Step::Pending;
-        }
+    }
 
-        if self.validators.at() == Some(from) {
-            return match refusal {
-                Refusal::Full => {
-                    self.others.remove(&from);
-                    self.tally.lose(from);
-                    self.is_full = true;
-                    if self.tally.verdict() == QuorumVerdict::Impossible
-                        && self.fallbacks.left() == 0
-                    {
-                        return self.respond(Err(self.outcome_unknown()));
-                    }
-                    self.send_to_next_validator(cx)
-                }
-                // A replica that was asked before may still validate the write, so this refusal is
-                // not final.
-                Refusal::Request(_) if self.validators.has_passed() && !self.is_unbound() => {
-                    self.validators.settle();
-                    self.send_to_next_validator(cx)
-                }
-                // The refusal is final only if no replica can have accepted the write before.
-                Refusal::Request(error) if !self.may_be_stored => self.respond(Err(error)),
-                Refusal::Request(_) => self.respond(Err(self.outcome_unknown())),
-                Refusal::UnknownView
-                | Refusal::NotReplica
-                | Refusal::NotSynced
-                | Refusal::Behind
-                | Refusal::Storage
-                | Refusal::Overloaded { .. }
-                | Refusal::Malformed
-                | Refusal::Unsupported
-                | Refusal::Taken
-                | Refusal::NotIndexed
-                | Refusal::OtherEpoch => self.send_to_next_validator(cx),
-            };
-        }
+    /// Handles the refusal of the replica whose validation the write waits for.
+    fn on_validator_refusal(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        refusal: Refusal,
+    ) -> Step {
+        match refusal {
+            // The write itself is wrong, but a slow replica that was asked earlier may still accept
+            // it. Ask no further one, and wait for that replica.
+            Refusal::Request(_) if self.validators.has_slow() && !self.is_unbound() => {
+                self.validators.drop_candidates();
+                self.send_to_next_validator(cx)
+            }
+            // A replica that was lost earlier may have accepted it, so the outcome is unknown.
+            Refusal::Request(_) if self.outcome.may_be_stored => self.fail(),
+            Refusal::Request(error) => self.respond(Err(error)),
 
-        self.lose(from);
-        self.decide(cx)
+            // This replica would refuse the validated delta, too, so its ack will not come.
+            Refusal::Full => {
+                self.replicas.unsent.remove(&from);
+                self.tally.lose(from);
+                self.outcome.met_full_disk = true;
+
+                // Fail before another replica stores a write that cannot reach its quorum.
+                if self.tally.verdict() == QuorumVerdict::Impossible
+                    && self.fallbacks.unasked_count() == 0
+                {
+                    return self.fail();
+                }
+                self.send_to_next_validator(cx)
+            }
+
+            // This replica cannot check the write now. It stays in `unsent`, because it may still
+            // take the delta once another one has validated it.
+            Refusal::UnknownView
+            | Refusal::NotReplica
+            | Refusal::NotSynced
+            | Refusal::Behind
+            | Refusal::Storage
+            | Refusal::Overloaded { .. }
+            | Refusal::Malformed
+            | Refusal::Unsupported
+            | Refusal::Taken
+            | Refusal::NotIndexed
+            | Refusal::OtherEpoch => self.send_to_next_validator(cx),
+        }
     }
 }

@@ -1,10 +1,17 @@
-//! Chooses the replica that validates a write.
+//! Chooses the *validating replica* of a write: the one that checks it against the stored object.
 //!
-//! A *validating replica* is one that was asked to check the write against the stored
-//! object.
-//! Shape: the write waits for one validating replica at a time. If a validating replica on another
-//! node does not respond within `VALIDATE_TIMEOUT`, it is *passed*: the next replica is asked, but
-//! the passed one may still validate the write.
+//! The write waits for one replica at a time. If that is on another node and has not responded
+//! within `VALIDATE_TIMEOUT`, the write *hedges*: it asks the next replica as well. The slow one is
+//! remembered, because it may still accept the write.
+//!
+//! ```text
+//!         choose_next                end_with: this replica or a slow one has accepted
+//!  Idle --------------> Awaiting ------------------------------------------------------> Idle
+//!                        |    ^      stop_waiting: the write has failed
+//!                        +----+
+//!              the replica is slow, is lost or refuses: choose_next, or else return_to_slow
+//! ```
+//!
 //! Invariant: if several replicas validate the write, only the first response causes it to be sent
 //! to the others.
 
@@ -16,32 +23,23 @@ use shoal_protocol::time::Instant;
 
 use crate::quorum::ClusterView;
 
-/// The validating replicas of one write that is not validated yet.
+/// The replicas that can validate one write.
 #[derive(Debug)]
 pub(crate) struct Validators {
+    state: ValidationState,
     /// Replicas that were not asked yet, the preferred ones first.
     candidates: Vec<NodeId>,
-    /// The replica that must respond next.
-    at: Option<NodeId>,
     /// Replicas that were too slow, and may still validate the write.
-    passed: SortedSet<NodeId>,
-    /// When to ask the next replica. `None`: wait for this one until the deadline.
-    until: Option<Instant>,
+    slow: SortedSet<NodeId>,
 }
 
-/// The replicas that have lately refused a write for lack of disk space, each with the time of its
-/// last refusal.
-#[derive(Debug, Default)]
-pub(crate) struct FullReplicas(SortedMap<NodeId, Instant>);
-
-impl FullReplicas {
-    pub(crate) fn note(&mut self, node: NodeId, now: Instant) {
-        self.0.insert(node, now);
-    }
-
-    fn contains(&self, node: NodeId, now: Instant) -> bool {
-        self.0.get(&node).is_some_and(|at| now.since(*at) < FULL_MEMORY)
-    }
+#[derive(Clone, Copy, Debug)]
+enum ValidationState {
+    /// The write waits for no validation: it has not started, is validated, or has given up.
+    Idle,
+    /// The write waits for `node`. At `hedge_at` it asks the next replica; without that time, it
+    /// waits until its deadline.
+    Awaiting { node: NodeId, hedge_at: Option<Instant> },
 }
 
 impl Validators {
@@ -52,100 +50,128 @@ impl Validators {
         // A replica that is catching up is asked last: it may lack the object that the write is
         // checked against.
         cluster.sort_by_preference(&mut candidates);
-        Self { candidates, at: None, passed: SortedSet::new(), until: None }
+        Self { state: ValidationState::Idle, candidates, slow: SortedSet::new() }
     }
 
-    /// Keeps only the candidates with full disks, if they are most of the `primaries_count`. Repair
-    /// would bring them whatever another replica validates, so they must decide which writes get
-    /// their last space.
-    pub(crate) fn leave_to_full(
+    /// Lets only replicas with full disks validate, if they are most of the `primaries_count`.
+    /// Otherwise the one replica with space would accept every write, and repair would use up the
+    /// last space of the others with it.
+    pub(crate) fn defer_to_full_disks(
         &mut self,
         full: &FullReplicas,
         primaries_count: usize,
         now: Instant,
     ) {
-        if self.candidates.iter().filter(|node| full.contains(**node, now)).count()
-            > primaries_count / 2
-        {
+        let full_count = self.candidates.iter().filter(|node| full.contains(**node, now)).count();
+        if full_count > primaries_count / 2 {
             self.candidates.retain(|node| full.contains(*node, now));
         }
     }
 
-    /// Returns whether a replica that was too slow may still validate the write.
-    pub(crate) fn has_passed(&self) -> bool {
-        !self.passed.is_empty()
-    }
-
-    /// Returns the replica that must respond next. `None`: the write is validated, or has its
-    /// result.
-    pub(crate) const fn at(&self) -> Option<NodeId> {
-        self.at
-    }
-
-    /// Chooses the next replica that can be reached, and returns it.
-    pub(crate) fn next(&mut self, cluster: ClusterView<'_>) -> Option<NodeId> {
-        self.at = None;
-        while self.at.is_none() && !self.candidates.is_empty() {
-            self.at = Some(self.candidates.remove(0)).filter(|node| cluster.alive.contains(node));
+    /// Chooses the next replica that can be reached, and waits for it from now on.
+    pub(crate) fn choose_next(&mut self, cluster: ClusterView<'_>) -> Option<NodeId> {
+        self.state = ValidationState::Idle;
+        while !self.candidates.is_empty() {
+            let node = self.candidates.remove(0);
+            if !cluster.alive.contains(&node) {
+                continue;
+            }
+            // This node's own replica has no time limit: it cannot die without the coordinator,
+            // only be as slow as its disk.
+            let hedge_at = (node != cluster.me)
+                .then(|| cluster.now.instant + cluster.crossing(node) + VALIDATE_TIMEOUT);
+            self.state = ValidationState::Awaiting { node, hedge_at };
+            return Some(node);
         }
-        // This node's own replica has no time limit: it cannot die alone, only be as slow as its
-        // disk.
-        let other = self.at.filter(|node| *node != cluster.me);
-        self.until =
-            other.map(|node| cluster.now.instant + cluster.crossing(node) + VALIDATE_TIMEOUT);
-        self.at
+        None
     }
 
-    /// Waits again for a replica that was too slow; returns whether there is one.
-    pub(crate) fn back(&mut self) -> bool {
-        self.at = self.passed.pop_first();
-        self.until = None;
-        self.at.is_some()
+    /// Returns the replica whose validation the write waits for.
+    pub(crate) const fn current(&self) -> Option<NodeId> {
+        match self.state {
+            ValidationState::Awaiting { node, .. } => Some(node),
+            ValidationState::Idle => None,
+        }
     }
 
-    /// Asks no further replica: each would refuse the write for the same reason.
-    pub(crate) fn settle(&mut self) {
+    /// Ends the validation if `node`, which has accepted the write, was asked to validate it.
+    /// Returns whether it was.
+    pub(crate) fn end_with(&mut self, node: NodeId) -> bool {
+        let was_asked = self.current() == Some(node) || self.slow.contains(&node);
+        if was_asked {
+            self.state = ValidationState::Idle;
+            self.slow = SortedSet::new();
+        }
+        was_asked
+    }
+
+    /// Stops waiting for the current replica, because the write has its result.
+    pub(crate) const fn stop_waiting(&mut self) {
+        self.state = ValidationState::Idle;
+    }
+
+    /// Makes sure that no further replica is asked.
+    pub(crate) fn drop_candidates(&mut self) {
         self.candidates.clear();
     }
 
-    /// Stops waiting for the current replica, which was too slow.
-    pub(crate) fn pass_by(&mut self) {
-        if let Some(slow) = self.at.take() {
-            tracing::debug!(node = %slow, "the validating replica is slow; hedging the write");
-            self.passed.insert(slow);
+    /// Returns when the current replica counts as slow.
+    pub(crate) const fn hedge_at(&self) -> Option<Instant> {
+        match self.state {
+            ValidationState::Awaiting { hedge_at, .. } => hedge_at,
+            ValidationState::Idle => None,
         }
     }
 
-    /// Stops waiting because the write has its result.
-    pub(crate) const fn leave(&mut self) {
-        self.at = None;
-    }
-
-    /// Returns when to ask the next replica instead of waiting for the current one.
-    pub(crate) fn until(&self) -> Option<Instant> {
-        self.until.filter(|_| self.at.is_some())
-    }
-
-    /// Notes that `node` has validated the write; returns whether it is the first to do so.
-    pub(crate) fn open(&mut self, node: NodeId) -> bool {
-        let is_first = self.at == Some(node) || self.passed.contains(&node);
-        if is_first {
-            self.at = None;
-            self.passed = SortedSet::new();
+    /// Stops waiting for the current replica, and remembers that it may still respond.
+    pub(crate) fn mark_current_slow(&mut self) {
+        if let Some(node) = self.current() {
+            tracing::debug!(%node, "the validating replica is slow; hedging the write");
+            self.slow.insert(node);
+            self.state = ValidationState::Idle;
         }
-        is_first
     }
 
-    /// Notes that `node` has refused or is lost; returns whether it had been too slow before.
-    pub(crate) fn close(&mut self, node: NodeId) -> bool {
-        self.passed.remove(&node)
+    /// Returns whether a slow replica may still validate the write.
+    pub(crate) fn has_slow(&self) -> bool {
+        !self.slow.is_empty()
+    }
+
+    /// Waits again for a slow replica, now without a time limit. Returns whether there is one.
+    pub(crate) fn return_to_slow(&mut self) -> bool {
+        self.state = match self.slow.pop_first() {
+            Some(node) => ValidationState::Awaiting { node, hedge_at: None },
+            None => ValidationState::Idle,
+        };
+        self.current().is_some()
+    }
+
+    /// Notes that `node` has refused or is lost. Returns whether it was one of the slow replicas.
+    pub(crate) fn remove_slow(&mut self, node: NodeId) -> bool {
+        self.slow.remove(&node)
     }
 }
 
-/// How long a replica may take to validate a write before the next one is asked as well. Guess:
-/// longer than a busy disk takes, and short enough that a write ends within half a second if its
-/// first replica has just died.
+/// The replicas that have lately refused a write for lack of disk space, each with the time of its
+/// last refusal. All writes of a coordinator share it.
+#[derive(Debug, Default)]
+pub(crate) struct FullReplicas(SortedMap<NodeId, Instant>);
+
+impl FullReplicas {
+    pub(crate) fn note(&mut self, node: NodeId, now: Instant) {
+        self.0.insert(node, now);
+    }
+
+    fn contains(&self, node: NodeId, now: Instant) -> bool {
+        self.0.get(&node).is_some_and(|at| now.since(*at) < FULL_FOR)
+    }
+}
+
+/// How long a replica may take to validate a write before the next one is asked as well. Guess.
+/// With a shorter time, a busy disk would cause needless second validations. With a longer one, a
+/// write whose first replica has just died would stall for longer.
 const VALIDATE_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long a replica counts as full after a refusal. Guess: the writes that slip through
-/// afterwards take little space.
-const FULL_MEMORY: Duration = Duration::from_secs(600);
+/// How long a replica counts as full after a refusal. Guess. With a shorter time, more writes would
+/// get around full replicas. With a longer one, a replica that was full would go on being
+/// preferred for validation long after it has space again.
+const FULL_FOR: Duration = Duration::from_secs(600);
