@@ -1,27 +1,41 @@
-//! A replica: the code that responds to requests for the partitions of one store.
+//! A replica: serves the requests of coordinators from this node's store.
 //!
-//! The replica checks the operations of clients (`Validate`), merges deltas, binds operations of
-//! clients without a session, and serves reads and scans.
-//! The node changes the store, too (`store_mut`), but only between calls of the replica. So nothing
-//! comes between a check and its change, and no lock is needed.
-//! Shape: `handle_request` takes a `ReplicaRequest`, `stored` takes a completion of the storage
+//! This is the storage side of Dynamo's `get()` and `put()` (§4.5). A replica knows nothing of
+//! quorums or of the other replicas. It gets one request at a time, for a partition that the node
+//! holds, and responds when the store has done its part. Begin with `serving`, which has the way of
+//! a request, the read and the merge of a delta. Then read `validating` and `waiting`.
+//!
+//! | module | what for |
+//! |---|---|
+//! | `validating`, `merge_checks`, `oversize` | the reasons for which a write is refused |
+//! | `waiting` | responses that wait for the disk, and requests that wait for a row |
+//! | `fairness`, `scheduler`, `backpressure` | sharing the processor and the disk among clients |
+//! | `minting`, `minter`, `authors` | writes of clients without a session |
+//! | `voting` | the acceptor of Paxos |
+//! | `pages`, `lookup`, `watching`, `backup` | scans, queries, watches and backups |
+//! | `losses`, `refills`, `repaired` | data that was lost, and data that repair has brought |
+//!
+//! Shape: `handle_request` takes a `ReplicaRequest`, and `stored` takes a completion of the storage
 //! engine. Both append responses to `out`. After each call, the node fetches the work for the
-//! engine with `store_effects`.
+//! engine with `store_effects`. The node changes the store, too (`store_mut`), but only between
+//! these calls. So nothing comes between a check and its change, and no lock is needed.
+//!
 //! Invariants:
+//! - An ack, or a response that shows an object, leaves only when everything in it is synced to
+//!   disk. Otherwise a power failure could take back what a client has seen.
+//! - A delta that another replica has accepted is not refused for its type or size, or the two
+//!   replicas would differ for ever. The one exception is a client's write to an object far beyond
+//!   its limit, and even that arrives later as a repair (docs/design/data-model.md#limits).
 //! - Every request is served or reported as dropped, because its connection counts it as open until
 //!   then.
-//! - An ack, or a response that shows an object, leaves only when the store has synced everything
-//!   in it.
-//! - A delta that another replica has accepted is merged, unless memory or disk are full or the
-//!   store has failed. Only `Validate`, `Mint` and `Bind` refuse a delta for its type or size, and
-//!   a client's write to an oversized object.
-//!   Repair is never refused for that (docs/design/data-model.md#limits).
 
 mod authors;
 mod backpressure;
 mod backup;
+mod fairness;
 mod lookup;
 mod losses;
+mod merge_checks;
 mod minter;
 mod minting;
 mod oversize;
@@ -38,6 +52,7 @@ mod waiting;
 mod watching;
 
 use std::collections::BTreeMap;
+use std::mem::take;
 
 use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
@@ -64,7 +79,7 @@ pub(crate) use self::refills::REFILLS_BLOB;
 use self::refills::Refills;
 use shoal_storage::{
     FeedId, LookupId, PersistId, RepairEvent, RowKey, ScanId, Store, StoreDone, StoreEffect,
-    StoreEvent, StoreFailure, Visible, slowdown,
+    StoreEvent, StoreFailure, Visible,
 };
 
 use self::backpressure::amplification::DeltaAmplification;
@@ -167,36 +182,50 @@ impl<T> IncomingRequest<T> {
 #[derive(Debug)]
 pub struct Replica<T> {
     store: Store,
-    limits: Limits,
-    hlc: Hlc,
-    calendar: Calendar,
-    checks_dates_until: Instant,
-    refills: Refills,
-    minter: Minter,
-    authors: Authors,
-    amplification: DeltaAmplification,
-    pub(crate) quantum: Quantum,
-    repaired: Repaired,
-    pub(crate) quotas: Quotas,
-    /// The bytes of read repair that were taken since the disk became full.
-    repaired_when_full: usize,
-    writes_near_limits: u64,
-    pub(crate) writes: WriteQueue<T>,
-    /// Chooses the deltas whose rows are weighed. Clients must not know which these are.
-    samples: ChaCha8Rng,
-    last_space: LastSpace,
-    oversize: Oversize,
+    /// Work for the storage engine that the node has not fetched yet.
+    store_effects: Vec<StoreEffect>,
+
+    // Requests that wait: for their turn, for a row, or for the store to find their result.
     scheduler: Scheduler<T>,
+    pub(crate) writes: WriteQueue<T>,
     parked: Parked<T>,
-    unsynced: Unsynced<T>,
-    /// The acks that backpressure delays, by their time and the lsn of their write.
-    delayed_acks: BTreeMap<(Instant, Lsn), ReplicaEffect<T>>,
     scans: BTreeMap<ScanId, RunningScan<T>>,
     feeds: BTreeMap<FeedId, KeysRequest<T>>,
     lookups: BTreeMap<LookupId, (T, Option<Tenant>)>,
     watches: Watchers<T>,
-    /// Work for the storage engine that the node has not fetched yet.
-    store_effects: Vec<StoreEffect>,
+
+    // Responses that wait.
+    unsynced: Unsynced<T>,
+    /// The acks that backpressure delays, by their time and the lsn of their write.
+    delayed_acks: BTreeMap<(Instant, Lsn), ReplicaEffect<T>>,
+
+    // What writes are checked against.
+    limits: Limits,
+    pub(crate) quotas: Quotas,
+    /// The present day and the horizon of tombstone GC.
+    calendar: Calendar,
+    /// See `check_dates_until`.
+    checks_dates_until: Instant,
+    last_space: LastSpace,
+    oversize: Oversize,
+    /// The bytes of read repair that were taken since the disk became full.
+    repaired_when_full: usize,
+
+    // Binding the operations of clients without a session.
+    /// The hybrid logical clock that dates these operations.
+    hlc: Hlc,
+    minter: Minter,
+    authors: Authors,
+    amplification: DeltaAmplification,
+
+    // Accounting.
+    /// The processor time that is left for the current tenant.
+    pub(crate) quantum: Quantum,
+    /// Chooses the deltas whose rows are weighed. Clients must not know which these are.
+    samples: ChaCha8Rng,
+    refills: Refills,
+    repaired: Repaired,
+    writes_near_limits: u64,
 }
 
 impl<T: Clone> Replica<T> {
@@ -247,7 +276,8 @@ impl<T: Clone> Replica<T> {
         self.writes.meter = budget.meter();
     }
 
-    /// Returns whether a tenant has used its share of a scarce disk.
+    /// Returns whether the disk is filling up, and a tenant has used its share of the remaining
+    /// space.
     pub(crate) fn may_only_remove(&self, tenant: Tenant) -> bool {
         self.store.free_space() >= shoal_storage::DiskSpace::Scarce
             && self.last_space.is_stopped(Some(tenant))
@@ -270,8 +300,7 @@ impl<T: Clone> Replica<T> {
         self.store_effects.drain(..)
     }
 
-    /// Returns how many requests wait for their quantum, a row, a sync, an author, a page or a
-    /// delayed ack.
+    /// Returns how many requests have no response yet, not counting those of watches.
     #[must_use]
     pub fn waiting_count(&self) -> usize {
         let unserved = self.scheduler.len() + self.parked.len() + self.writes.len();
@@ -339,7 +368,7 @@ impl<T: Clone> Replica<T> {
             self.delayed_acks.first_entry().filter(|first| first.key().0 <= now.instant)
         {
             let ((_, lsn), ack) = due.remove_entry();
-            self.leave_at(lsn, ack, out);
+            self.respond_when_synced(lsn, ack, out);
         }
         self.end_watches(now.instant, out);
         self.wake_writes(now, out);
@@ -351,17 +380,20 @@ impl<T: Clone> Replica<T> {
         self.calendar = calendar;
     }
 
-    /// Lets the replica read the row for each `lww` write until `until`. It may still hold a value
-    /// from a wrong clock that the other replicas have replaced. It would drop the write as a
-    /// loser, and repair would spread that.
+    /// Lets the replica read the row for each last-write-wins write until `until`. After an outage,
+    /// it may still hold a value that a wrong clock has dated far ahead, and that the other
+    /// replicas have replaced. A new write would lose to that value here, and repair would spread
+    /// the loss.
     pub(crate) const fn check_dates_until(&mut self, until: Instant) {
         self.checks_dates_until = until;
     }
 
-    /// Refuses the writes that wait, because the node's view has changed. They were accepted under
-    /// the old view and are not applied yet, so the coordinator can safely send them again. Reads
-    /// go on: they only had to arrive before the change. A vote must be given before it. Repair may
-    /// be from before a new horizon.
+    /// Refuses the waiting writes, because the node's view of the cluster has changed.
+    ///
+    /// They were admitted under the old view, whose quorums may no longer be enough. They are not
+    /// applied yet, so the coordinator can safely send them again. The same holds for votes, and
+    /// for repairs, which could bring back what a new horizon of tombstone GC has purged. Reads go
+    /// on: they only had to arrive before the change.
     pub fn view_changed(&mut self, out: &mut Vec<ReplicaEffect<T>>) {
         let is_write = |incoming: &IncomingRequest<T>| {
             matches!(
@@ -390,6 +422,9 @@ impl<T: Clone> Replica<T> {
         let mut events = Vec::new();
         let scanner =
             if let StoreDone::Scanned(read) = &done { Some(self.scanner(read.id)) } else { None };
+
+        // Measure what the completion does: a sync tells how fast the disk is, and the work of
+        // merging a page is charged to the tenant of its scan.
         self.store.take_used_bytes();
         let unsynced_bytes = self.store.unsynced_bytes();
         self.store.handle(done, &mut self.store_effects, &mut events);
@@ -412,6 +447,8 @@ impl<T: Clone> Replica<T> {
         self.wake_scheduled(now);
     }
 
+    /// Continues the requests that have waited for an event of the store, or passes it on to the
+    /// node.
     fn event(&mut self, now: Now, event: StoreEvent, out: &mut Vec<ReplicaEffect<T>>) {
         match event {
             StoreEvent::Synced => self.unsynced.release(now.instant, self.store.synced(), out),
@@ -420,6 +457,7 @@ impl<T: Clone> Replica<T> {
                     self.resume_parked(now, &key, out);
                 }
             }
+            // The coordinator asks another replica, while the node restores the rows.
             StoreEvent::Damaged { keys } => {
                 for key in &keys {
                     for incoming in self.parked.take(key) {
@@ -442,6 +480,7 @@ impl<T: Clone> Replica<T> {
                         }
                         ReplicaEffect::Respond { to: from, response }
                     }
+                    // Anti-entropy reads pages from the same store.
                     None => ReplicaEffect::Repair(RepairEvent::Scanned { id, page }),
                 });
             }
@@ -466,6 +505,7 @@ impl<T: Clone> Replica<T> {
             StoreEvent::Leased => out.push(ReplicaEffect::Leased),
             StoreEvent::Failed(failure) => self.failed(failure, out),
             StoreEvent::Reopened { damaged_records } => {
+                // The write of the refill counts may have been lost in the failure.
                 if self.refills.is_writing() {
                     self.write_refills();
                 }
@@ -474,12 +514,11 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Refuses all requests that were not applied. Writes that were applied but not synced get no
-    /// response, because their outcome is unknown.
+    /// Ends all open requests after a failure of the store.
     fn failed(&mut self, failure: StoreFailure, out: &mut Vec<ReplicaEffect<T>>) {
-        for response in
-            self.unsynced.take_all().chain(std::mem::take(&mut self.delayed_acks).into_values())
-        {
+        // A write that was applied but not synced may or may not be on disk. It gets no response,
+        // because a refusal would claim that nothing was stored.
+        for response in self.unsynced.take_all().chain(take(&mut self.delayed_acks).into_values()) {
             if let ReplicaEffect::Respond { to, .. }
             | ReplicaEffect::Ack { to, .. }
             | ReplicaEffect::Voted { to, .. } = response
@@ -487,29 +526,21 @@ impl<T: Clone> Replica<T> {
                 out.push(ReplicaEffect::Dropped { to });
             }
         }
+
+        // Rows may now lack what this process has bound, so it goes on under new actors.
         self.minter.note_failure();
         self.authors.replace();
         self.writes.window = Default::default();
-        let queued = self.writes.take_all().map(|incoming| incoming.from);
-        let scans = std::mem::take(&mut self.scans).into_values().map(|scan| scan.from);
-        let scans =
-            scans.chain(std::mem::take(&mut self.feeds).into_values().map(|waiting| waiting.from));
-        let scans =
-            scans.chain(std::mem::take(&mut self.lookups).into_values().map(|(from, _)| from));
-        let parked = self
-            .parked
-            .take_if(|_| true)
-            .into_iter()
-            .chain(self.scheduler.take_all())
-            .map(|incoming| incoming.from);
-        let watches = self.watches.take_all();
-        out.extend(
-            queued
-                .chain(scans)
-                .chain(parked)
-                .chain(watches)
-                .map(|from| refuse(from, Refusal::Storage)),
-        );
+
+        // The requests that still wait have changed nothing, so they can be refused.
+        let mut unserved: Vec<T> = self.writes.take_all().map(|incoming| incoming.from).collect();
+        unserved.extend(take(&mut self.scans).into_values().map(|scan| scan.from));
+        unserved.extend(take(&mut self.feeds).into_values().map(|request| request.from));
+        unserved.extend(take(&mut self.lookups).into_values().map(|(from, _)| from));
+        unserved.extend(self.parked.take_if(|_| true).into_iter().map(|incoming| incoming.from));
+        unserved.extend(self.scheduler.take_all().into_iter().map(|incoming| incoming.from));
+        unserved.extend(self.watches.take_all());
+        out.extend(unserved.into_iter().map(|from| refuse(from, Refusal::Storage)));
         out.push(ReplicaEffect::Failed(failure));
     }
 
@@ -519,32 +550,6 @@ impl<T: Clone> Replica<T> {
         match self.store.visible(key, &mut self.store_effects) {
             Visible::Ready(mut visible) => Some(visible.object().weight()),
             Visible::Loading | Visible::Damaged | Visible::Failed => None,
-        }
-    }
-
-    /// Sends a response once everything up to `lsn` is synced.
-    fn leave_at(&mut self, lsn: Lsn, response: ReplicaEffect<T>, out: &mut Vec<ReplicaEffect<T>>) {
-        if lsn <= self.store.synced() {
-            out.push(response);
-        } else {
-            self.unsynced.push(lsn, response);
-        }
-    }
-
-    /// Sends the ack of a client's write like `leave_at`, but later while the store is short of
-    /// memory.
-    fn leave_with_backpressure(
-        &mut self,
-        now: Now,
-        lsn: Lsn,
-        ack: ReplicaEffect<T>,
-        out: &mut Vec<ReplicaEffect<T>>,
-    ) {
-        let wait = slowdown(self.store.pressure());
-        if wait.is_zero() {
-            self.leave_at(lsn, ack, out);
-        } else {
-            self.delayed_acks.insert((now.instant + wait, lsn), ack);
         }
     }
 }

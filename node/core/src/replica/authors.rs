@@ -2,17 +2,19 @@
 //!
 //! Such a coordinator gets the bound delta before anything is stored, so that it can send the delta
 //! to all replicas even if this one fails. Until the delta comes back and is applied here, the row
-//! lacks its dot and its totals. If the same actor bound another operation on this key, the second
-//! delta would contradict the first one. So the actor is *away* from the key, and another one binds
-//! the next operation.
-//! Shape: a process has `AUTHORS_COUNT` such actors, its *authors*. The first one that is not away
-//! is taken, so most keys see only one each day.
-//! Source: docs/decisions/0042. Invariants: an author binds a second operation on a key only when
-//! the first one is in the row, or will never be applied.
-//! If a delta does not come back, its key gets other authors; the rest of the keys keep theirs,
-//! because each author stays in the context of every key that it has written to. All authors are
-//! replaced when the store fails and when rows are lost, because a row may then lack what they have
-//! bound.
+//! lacks its dot and its totals. Suppose that an actor has bound "add 1" as "my total is 6". If it
+//! bound a second "add 1" meanwhile, that would say "my total is 6", too, and one addition would be
+//! lost. So the actor is *busy* with the key, and another one binds the next operation.
+//!
+//! A process has `AUTHORS_COUNT` such actors, its *authors*. The first one that is not busy is
+//! taken, so most keys see only one each day. If a delta does not come back, its key gets other
+//! authors. The rest of the keys keep theirs, because each author stays in the context of every key
+//! that it has written to. All authors are replaced when the store fails and when rows are lost,
+//! because a row may then lack what they have bound.
+//!
+//! Invariant: an author binds a second operation on a key only when the first one is in the row, or
+//! will never be applied.
+//! Source: docs/decisions/0042.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +35,7 @@ pub(super) struct Authors {
     last_dot: u64,
     /// For each key, the dots that were handed out and are not in the row yet, each with the time
     /// when that happened.
-    away: BTreeMap<RowKey, Vec<(Dot, Instant)>>,
+    outstanding: BTreeMap<RowKey, Vec<(Dot, Instant)>>,
     /// For each key from which a delta did not come back, how often that has happened.
     abandoned: BTreeMap<RowKey, u64>,
 }
@@ -45,53 +47,57 @@ impl Authors {
             round: 0,
             actors: actors(process, 0),
             last_dot: 0,
-            away: BTreeMap::new(),
+            outstanding: BTreeMap::new(),
             abandoned: BTreeMap::new(),
         }
     }
 
     /// Returns the next dot of an author that may bind an operation on `key`; `None` while all
-    /// authors are away from it. The author ends with `last_day`.
+    /// authors are busy with it. The author ends with `last_day`.
     pub(super) fn next(&mut self, now: Instant, key: &RowKey, last_day: Day) -> Option<Dot> {
-        let is_abandoned = |away: &Vec<(Dot, Instant)>| {
-            away.iter().any(|(_, since)| *since + ABANDONED_AFTER < now)
+        // A delta that has not come back may still be applied elsewhere, so its author can never be
+        // used for this key again.
+        let is_abandoned = |outstanding: &Vec<(Dot, Instant)>| {
+            outstanding.iter().any(|(_, since)| *since + ABANDONED_AFTER < now)
         };
-        if self.away.get(key).is_some_and(is_abandoned) {
-            self.away.remove(key);
+        if self.outstanding.get(key).is_some_and(is_abandoned) {
+            self.outstanding.remove(key);
             *self.abandoned.entry(key.clone()).or_default() += 1;
         }
-        if self.away.len() + self.abandoned.len() >= KEYS_MAX {
+        if self.outstanding.len() + self.abandoned.len() >= KEYS_MAX {
             self.replace();
         }
-        let away = self.away.get(key).map(Vec::as_slice).unwrap_or_default();
-        let is_here = |actor: &Actor| away.iter().all(|(dot, _)| dot.actor != *actor);
+
+        let outstanding = self.outstanding.get(key).map(Vec::as_slice).unwrap_or_default();
+        let is_free = |actor: &Actor| outstanding.iter().all(|(dot, _)| dot.actor != *actor);
         let actor = match self.abandoned.get(key) {
-            None => self.actors.iter().map(|actor| actor.until(last_day)).find(is_here)?,
+            None => self.actors.iter().map(|actor| actor.until(last_day)).find(is_free)?,
             Some(times) => (0..AUTHORS_COUNT)
                 .map(|index| actor([self.process, self.round, *times], index).until(last_day))
-                .find(is_here)?,
+                .find(is_free)?,
         };
         Some(Dot { actor, n: self.last_dot + 1 })
     }
 
-    /// Notes that an operation on `key` was bound under `dot`.
-    pub(super) fn leaves(&mut self, now: Instant, key: &RowKey, dot: Dot) {
+    /// Notes that an operation on `key` was bound under `dot`, whose author is now busy with that
+    /// key.
+    pub(super) fn reserve(&mut self, now: Instant, key: &RowKey, dot: Dot) {
         self.last_dot = dot.n;
-        self.away.entry(key.clone()).or_default().push((dot, now));
+        self.outstanding.entry(key.clone()).or_default().push((dot, now));
     }
 
-    /// Notes that `context` was merged into the row of `key`, or stays unused. Returns whether an
-    /// author is back because of that.
-    pub(super) fn covered(&mut self, key: &RowKey, context: &Context) -> bool {
-        let Some(away) = self.away.get_mut(key) else { return false };
-        let before = away.len();
-        away.retain(|(dot, _)| !context.covers(*dot));
-        let is_back = away.len() < before;
-        let is_empty = away.is_empty();
+    /// Notes that the dots of `context` were merged into the row of `key`, or stay unused. Returns
+    /// whether that frees an author.
+    pub(super) fn release(&mut self, key: &RowKey, context: &Context) -> bool {
+        let Some(outstanding) = self.outstanding.get_mut(key) else { return false };
+        let before = outstanding.len();
+        outstanding.retain(|(dot, _)| !context.covers(*dot));
+        let is_released = outstanding.len() < before;
+        let is_empty = outstanding.is_empty();
         if is_empty {
-            self.away.remove(key);
+            self.outstanding.remove(key);
         }
-        is_back
+        is_released
     }
 
     /// Replaces all authors, because rows may lack what they have bound. The new authors have no
@@ -99,7 +105,7 @@ impl Authors {
     pub(super) fn replace(&mut self) {
         self.round += 1;
         self.actors = actors(self.process, self.round);
-        self.away.clear();
+        self.outstanding.clear();
         self.abandoned.clear();
     }
 }
@@ -121,11 +127,12 @@ pub(super) fn actor(name: [u64; 3], index: usize) -> Actor {
 /// Operations on one key that can be on their way at once; further ones wait. The number is small
 /// because every author that has written to a key stays in the key's context.
 const AUTHORS_COUNT: usize = 16;
-/// A delta that has not come back after this time is lost. Guess; if the time is too short,
-/// contexts only become larger.
+/// A delta that has not come back after this time counts as lost. Guess. With a shorter time, keys
+/// get new authors needlessly, which enlarges their contexts. With a longer one, lost deltas can
+/// keep all authors of a key busy for longer.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);
-/// Keys from which authors are away, or were abandoned. They take about 10 MiB. Beyond that, all
-/// authors are replaced.
+/// Most keys with outstanding or abandoned deltas. They take about 10 MiB. Beyond that, all authors
+/// are replaced.
 const KEYS_MAX: usize = 1 << 16;
 
 #[cfg(test)]
@@ -145,12 +152,12 @@ mod tests {
 
     fn bind(authors: &mut Authors, now: Instant, name: &'static str) -> Option<Dot> {
         let dot = authors.next(now, &key(name), Day(1))?;
-        authors.leaves(now, &key(name), dot);
+        authors.reserve(now, &key(name), dot);
         Some(dot)
     }
 
     #[test]
-    fn an_author_binds_nothing_more_on_a_key_before_its_delta_is_back() {
+    fn an_author_binds_nothing_more_on_a_key_before_its_delta_is_released() {
         let mut authors = Authors::new(1);
         let now = Instant(0);
         let first = bind(&mut authors, now, "a").unwrap();
@@ -159,11 +166,11 @@ mod tests {
         assert_eq!(
             bind(&mut authors, now, "b").unwrap().actor,
             first.actor,
-            "it is away from one key only"
+            "it is busy with one key only"
         );
         let mut context = Context::default();
         context.insert(first);
-        assert!(!authors.covered(&key("b"), &context) && authors.covered(&key("a"), &context));
+        assert!(!authors.release(&key("b"), &context) && authors.release(&key("a"), &context));
         assert_eq!(bind(&mut authors, now, "a").unwrap().actor, first.actor);
         for _ in 2..AUTHORS_COUNT {
             bind(&mut authors, now, "a").unwrap();

@@ -64,6 +64,8 @@ impl<T: Clone> Replica<T> {
         let keys = places
             .filter(|place| place.keyspace == request.keyspace)
             .map(|place| (place.collection, place.key));
+        // If the feed has dropped entries after the position, the keys are incomplete. The response
+        // then has no next position.
         let next = (page.floor <= after).then_some(page.next);
         let found = FeedKeys { keys: keys.collect(), next, finished: page.finished };
         ReplicaEffect::ChangedKeys { to: from, partition: request.partition, found }

@@ -10,6 +10,7 @@ use super::serving::{RequestContext, Unserved};
 use super::{Replica, ReplicaEffect};
 
 impl<T: Clone> Replica<T> {
+    /// Asks the store for a page of an index.
     pub(super) fn look_up(
         &mut self,
         cx: RequestContext<'_, T>,
@@ -23,6 +24,7 @@ impl<T: Clone> Replica<T> {
         Ok(())
     }
 
+    /// Returns the response to the request that has waited for this page, if it still does.
     pub(super) fn looked_up(
         &mut self,
         id: LookupId,

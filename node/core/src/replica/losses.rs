@@ -11,7 +11,8 @@ use shoal_storage::{RowKey, ScanPage};
 use super::refills::{DurableRefills, REFILLS_BLOB};
 use super::{Repaired, Replica, ReplicaEffect, refuse};
 
-/// Returns the response to a scan for keys alone. The damaged ones come last.
+/// Returns the response to a scan for keys alone. The damaged ones come last, with `!` in place of
+/// their empty object.
 pub(super) fn keys(page: &ScanPage) -> PeerResponse {
     if page.may_lack_rows {
         return PeerResponse::Refused(Refusal::NotSynced);
@@ -45,7 +46,8 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Notes that this store lost rows of a partition. New actors write to it from now on.
+    /// Notes that this store lost rows of a partition. New actors write to it from now on, because
+    /// the old ones would continue from rows that lack some of their writes.
     pub fn note_loss(&mut self, partition: Partition) {
         self.minter.note_loss(partition);
         self.authors.replace();
@@ -65,7 +67,7 @@ impl<T: Clone> Replica<T> {
             return;
         }
         let lsn = self.store.heal(key, object, object.encode(), &mut self.store_effects);
-        self.leave_at(
+        self.respond_when_synced(
             lsn,
             ReplicaEffect::Ack { to: from, partition: key.partition(), lsn, minted: None },
             out,

@@ -1,11 +1,12 @@
 //! The actor under which this process mints dots for its own coordinator.
 //!
-//! A new delta continues what the row shows of its actor: it covers the dots since the last one,
-//! and has the new total of a counter. That is right only if the row has all that the actor has
-//! written. So each process has an actor of its own, and replaces it when rows may have lost
-//! writes. Nothing is stored, and no other node is asked.
-//! Source: docs/design/data-model.md#actors.
+//! A new delta continues what the row shows of its actor. If the actor has added 5 to a counter,
+//! its next addition of 1 says "my total is 6". Had the row lost the 5, the delta would say 1, and
+//! the other replicas would ignore it. So each process has an actor of its own, and replaces it
+//! when rows may have lost writes. Nothing is stored, and no other node is asked.
+//!
 //! Invariant: a partition never returns to an earlier actor.
+//! Source: docs/design/data-model.md#actors.
 
 use std::collections::BTreeMap;
 

@@ -1,15 +1,18 @@
-//! Binds the operations of clients without a session.
+//! Binds the operations of clients without a session: turns each into a delta with a dot of its
+//! own.
 //!
 //! For this node's own coordinator the replica *mints*: it binds and applies the operation in one
 //! step, under the actor of its `minter`. For a coordinator on another node it only binds, under
-//! one of its `authors`. If the client sends a context, the operation replaces what that context
-//! covers, otherwise everything that this replica holds. A client that repeats its request makes a
-//! new operation, which counts again.
+//! one of its `authors`; `quorum::write::binding` says why. If the client sends a context, the
+//! operation replaces what that context covers, otherwise everything that this replica holds. A
+//! client that repeats its request makes a new operation, which counts again.
+//!
 //! Invariant: a delta leaves the node only when all that it is based on is synced
 //! (docs/design/data-model.md#actors).
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
 use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::client::OfflineTerms;
 use shoal_protocol::error::{RequestError, Resource};
@@ -44,9 +47,10 @@ pub(super) struct Basis<'a> {
 }
 
 impl Basis<'_> {
-    /// Lets an offline put count as one of now if it meets an implausible date, which would hide it
-    /// until that date.
-    fn at(self, operation: &Operation, visible: &Object, wall: WallTime) -> Self {
+    /// Returns the basis for an operation on the object `visible`. An offline put usually keeps its
+    /// own date. But a stored value from a clock far in the future would hide it for that long, so
+    /// it is then treated like a put that is made now.
+    fn adjusted_to(self, operation: &Operation, visible: &Object, wall: WallTime) -> Self {
         let is_hidden =
             || operation.is_blind_put() && visible.hlc_before(operation).is_implausible(wall);
         Self { offline: self.offline.filter(|_| !is_hidden()), ..self }
@@ -71,6 +75,8 @@ impl Basis<'_> {
             let seen = seen.as_deref().unwrap_or(visible.context());
             bind_read(operation, &mint, visible, seen, self.seen_totals).map_err(invalid)?
         };
+        // Tombstone GC sums up the counter cells of ended actors. A reset of only some of them
+        // could not be told apart from the rest afterwards.
         if visible.is_sum_split_by(&delta, horizon) {
             Err(Refusal::Request(RequestError::CounterChanged))
         } else {
@@ -92,10 +98,13 @@ impl Basis<'_> {
                 || may_count()
                 || visible.resets_more_than(operation, 0)
         };
+        // This replica lacks a part of what the client has seen, and the operation needs it.
         if !self.observed.is_none_or(is_seen) && must_find() {
             return Err(Refusal::Behind);
         }
 
+        // A counter has running totals, not dots. If a writer has added both before and after the
+        // client's read, the context alone cannot tell how much to reset.
         let seen = self.observed.filter(|_| !self.is_blind && !Rule::ResetsAreExact.is_broken());
         let takes_more =
             seen.is_some_and(|seen| !visible.resets_exactly(operation, seen, self.seen_totals));
@@ -136,8 +145,8 @@ impl Basis<'_> {
 }
 
 impl<T: Clone> Replica<T> {
-    /// Binds an operation, and applies it if it is a mint. Any other request waits while all
-    /// authors are away from the key.
+    /// Binds an operation, and applies it if the request is `Mint`. A `Bind` waits while all
+    /// authors are busy with the key.
     pub(super) fn bind(
         &mut self,
         cx: RequestContext<'_, T>,
@@ -154,8 +163,8 @@ impl<T: Clone> Replica<T> {
             self.authors.next(cx.now.instant, key, last_day)
         };
         let Some(dot) = dot else {
-            // A waiting request takes capacity on its link, and the delta that brings an author
-            // back needs that link, too.
+            // A waiting request takes capacity on its link, and the delta that frees an author
+            // needs that link, too. So only a limited number of small requests may wait.
             let may_wait = self.parked.has_capacity_for(cx.tenant, WAITING_COUNT_MAX)
                 && operation.bytes_count() <= WAITING_BYTES_MAX;
             return Err(if may_wait {
@@ -173,9 +182,11 @@ impl<T: Clone> Replica<T> {
         // Only the replica's own clock goes on from write to write. A date in one object may be
         // ahead of it, and must not move the dates of other objects.
         self.hlc = self.hlc.next_write(cx.now.wall);
-        let basis = basis.at(operation, visible, cx.now.wall);
+        let basis = basis.adjusted_to(operation, visible, cx.now.wall);
         let hlc = basis.date(operation, visible, self.hlc)?;
 
+        // A patch takes one dot for each of its parts, and the delta is named by the last. Then the
+        // delta must pass the same checks as that of a session.
         let dot = Dot { n: dot.n + operation.dots_count() - 1, ..dot };
         let prev = visible.context().max(dot.actor);
         let delta = basis.delta(
@@ -202,12 +213,29 @@ impl<T: Clone> Replica<T> {
                 lsn,
                 minted: Some(bytes),
             };
-            self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
+            self.ack_with_backpressure(cx.now, lsn, ack, cx.out);
             return Ok(());
         }
-        self.authors.leaves(cx.now.instant, key, dot);
+        self.authors.reserve(cx.now.instant, key, dot);
         let response = PeerResponse::Bound { delta: bytes, author: dot.actor };
-        self.leave_at(lsn, ReplicaEffect::Respond { to: cx.from, response }, cx.out);
+        self.respond_when_synced(lsn, ReplicaEffect::Respond { to: cx.from, response }, cx.out);
+        Ok(())
+    }
+
+    /// Frees the author of a delta that its coordinator will not use. The dots are not stored: the
+    /// other replicas would lack them, and they may cover values that the delta was to replace. The
+    /// author's next delta on the key covers the unused dot.
+    pub(super) fn free_author(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        dots: &Bytes,
+    ) -> Result<(), Unserved> {
+        let dots = Object::decode_shared(dots).map_err(|_| Refusal::Malformed)?;
+        cx.out.push(ReplicaEffect::Respond { to: cx.from, response: PeerResponse::Same });
+        if self.authors.release(key, dots.context()) {
+            self.resume_parked(cx.now, key, cx.out);
+        }
         Ok(())
     }
 
@@ -222,6 +250,7 @@ fn invalid(error: BindError) -> Refusal {
     Refusal::Request(RequestError::BadRequest { reason: error.to_string() })
 }
 
+/// Checks that no addition of the operation lets this actor's total of a counter overflow.
 fn check_additions(operation: &Operation, visible: &Object, mint: Mint) -> Result<(), Refusal> {
     operation.additions().into_iter().try_for_each(|(path, by)| {
         let before = own_total(visible, mint.dot.actor, &path);

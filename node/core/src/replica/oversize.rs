@@ -31,6 +31,7 @@ impl Oversize {
 
     /// Returns whether the object must be read and given to `confirms` before `delta` is merged.
     pub(super) fn suspects(&mut self, key: &RowKey, delta: &Object, limits: &Limits) -> bool {
+        // Draw the key with a probability of the delta's weight divided by the limit.
         if (self.rng.next_u32() as usize) % limits.object_bytes_max.max(1) < delta.weight() {
             if self.suspects.len() >= SUSPECTS_COUNT_MAX {
                 self.suspects.clear();

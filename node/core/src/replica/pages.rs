@@ -14,7 +14,8 @@ use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::{PeerResponse, PeerScan, Refusal};
 use shoal_storage::{ScanPage, ScanRow};
 
-use super::losses;
+use super::serving::RequestContext;
+use super::{Replica, losses};
 
 /// A scan whose page the store is reading.
 #[derive(Debug)]
@@ -22,6 +23,18 @@ pub(super) struct RunningScan<T> {
     pub(super) from: T,
     pub(super) tenant: Option<Tenant>,
     pub(super) request: PeerScan,
+}
+
+impl<T: Clone> Replica<T> {
+    /// Asks the store for a page. The response is made when the page arrives.
+    pub(super) fn scan(&mut self, cx: RequestContext<'_, T>, scan: &PeerScan) {
+        let id = self.store.scan(scan, &mut self.store_effects);
+        self.scans
+            .insert(id, RunningScan { from: cx.from, tenant: cx.tenant, request: scan.clone() });
+        if let Some(tenant) = cx.tenant {
+            self.scheduler.scan_began(tenant);
+        }
+    }
 }
 
 /// Returns the page in the form that `request` asks for, and adds the work of its query to

@@ -1,5 +1,8 @@
 //! Refill counts: how often each node's store lost a partition, or part of it, and got it back.
 //!
+//! An ack names the refill count of its store. If a coordinator learns of a higher one, it knows
+//! that the acknowledged write may be gone, and does not count the ack (`quorum::write::acks`).
+//!
 //! Shape: (node, partition) -> the latest store generation noted. A pair without an entry was never
 //! refilled. A count belongs to one incarnation of a store and begins at 0 with the next one.
 //! Everything is stored as one blob: a version byte, then the entries in order.

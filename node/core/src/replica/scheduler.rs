@@ -1,13 +1,17 @@
 //! The requests of tenants that wait at a replica: for the processor, or for the tenant's earlier
 //! reads from the disk.
 //!
-//! Shape: a request can be cheap when it arrives and costly later, when its row has been read. So
-//! requests pass this gate when they arrive and whenever they continue. A request waits while its
-//! tenant has too many rows, pages or unsynced responses in flight, and then for a ticket of the
-//! CPU queue.
-//! Source: docs/design/admission.md#processor.
+//! A *tenant* is a client: a *credential*, such as an application's token, and one of its
+//! *subjects*, such as a user. Limits apply to each subject, and to its credential as a whole.
+//!
+//! A request can be cheap when it arrives and costly later, when its row has been read. So requests
+//! pass this gate when they arrive and whenever they continue. A request waits while its tenant has
+//! too many rows, pages or unsynced responses in flight. Then it asks the node's CPU queue for a
+//! *ticket*, which gives its tenant one turn, a *quantum* of time.
+//!
 //! Invariant: requests of one tenant for one key stay in order, unless they are for a watch or a
 //! vote.
+//! Source: docs/design/admission.md#processor.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -98,8 +102,8 @@ pub(super) enum Released<T> {
 }
 
 impl Need {
-    /// Returns the need of a request that can be queued.
-    /// A delta that was validated elsewhere must not wait across a change of the view.
+    /// Returns the need of a request that can be queued. A delta that was validated elsewhere is
+    /// not queued here, because it must not wait across a change of the view.
     pub(super) fn of<T>(incoming: &IncomingRequest<T>) -> Option<Self> {
         match &incoming.request {
             ReplicaRequest::Watch(WatchRequest::Show { place, .. }) => {
@@ -146,7 +150,8 @@ impl<T> Scheduler<T> {
         Self { queues, cursors, unsynced, held, count: 0, due_at: None }
     }
 
-    /// Returns whether anything was noted for a tenant or its credential.
+    /// Returns whether a tenant has waiting requests, or its credential has pages or unsynced
+    /// responses in flight. If not, neither can hold up its next request.
     pub(super) fn knows(&self, tenant: Tenant) -> bool {
         self.queues.contains_key(&tenant)
             || [&self.held.scans, &self.held.unsynced]
@@ -184,6 +189,7 @@ impl<T> Scheduler<T> {
             return Some(Released::Served(incoming));
         }
 
+        // The request must wait. A subject's first one always may.
         let queued = self.held.queued.of(tenant);
         if queued.subject > 0 && queued.has_reached(QUEUE_BYTES_MAX) {
             return Some(Released::Refused(incoming));
@@ -196,6 +202,7 @@ impl<T> Scheduler<T> {
             *queue.keys.entry(key.clone()).or_default() += 1;
         }
         let requests = &mut queue.queues[need.queue()];
+        // New requests go to the end, and resumed ones before all new ones.
         let index = match arrival {
             Arrival::New => requests.len(),
             Arrival::Resumed => {
@@ -277,6 +284,7 @@ impl<T> Scheduler<T> {
         let mut taken = Vec::new();
         for queue in self.queues.values_mut() {
             for kind in 0..queue.queues.len() {
+                // Rotate through the queue once, so that the remaining requests keep their order.
                 for _ in 0..queue.queues[kind].len() {
                     if is_taken(&queue.queues[kind][0].incoming) {
                         taken.extend(queue.pop(kind, &mut self.held));
@@ -335,6 +343,7 @@ impl<T> Scheduler<T> {
 }
 
 impl StoreShares {
+    /// Returns whether the tenant has as much of this kind of work in flight as it may have.
     fn waits_for_store(&self, gate: &Gate<'_>, tenant: Tenant, need: &Need) -> bool {
         match need {
             Need::Scan => self.scans.of(tenant).has_reached(SCANS_COUNT_MAX),

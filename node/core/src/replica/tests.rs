@@ -177,7 +177,7 @@ impl Bench {
 
     /// Serves the tickets that the replica has asked for, as far as the present quantum goes.
     fn serve_tickets(&mut self) {
-        for tenant in std::mem::take(&mut self.replica.quantum.waiting) {
+        for tenant in take(&mut self.replica.quantum.waiting) {
             self.replica.resume(self.now, tenant, &mut self.out);
         }
     }

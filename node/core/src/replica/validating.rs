@@ -1,7 +1,16 @@
-//! Validates the delta of a session: the first replica of a write checks it against the stored
-//! object, for all replicas.
+//! Validates a write: its first replica checks the delta against the stored object, for all
+//! replicas.
 //!
-//! Source: docs/design/requests.md#writes.
+//! Dynamo stores opaque bytes, and has nothing to check. In Shoal a key has a type, objects have
+//! limits, and clients have quotas. The coordinator cannot check those without the object. If each
+//! replica did, they could disagree, and one would refuse what another had stored. So one replica
+//! decides, and the others merge what it has accepted (`quorum::write`).
+//!
+//! The checks keep clients from mistakes and bound the growth of objects; they are not exact. Two
+//! concurrent writes can each pass at another replica, and exceed a limit together. Merging keeps
+//! both.
+//!
+//! Source: docs/design/requests.md#writes; docs/design/data-model.md#limits.
 
 use std::mem::take;
 
@@ -19,11 +28,15 @@ use super::{Replica, ReplicaEffect};
 use crate::cluster::quotas::Quotas;
 use crate::rules::Rule;
 
-/// What the client of a bound write asks for; see `ReplicaRequest::Validate`.
+/// What the client of a write asks for; see `ReplicaRequest::Validate`.
 #[derive(Clone, Copy)]
 pub(super) struct WriterTerms {
+    /// The client's session, if it is optional: the client could also write without it.
     pub(super) visitor: Option<Actor>,
+    /// Whether a last-write-wins value is refused if any stored value would hide it.
     pub(super) must_win: bool,
+    /// Whether the delta is a patch that is based on a read. Values of another type then count as
+    /// concurrent with it, not as a mistake.
     pub(super) has_read: bool,
 }
 
@@ -37,6 +50,7 @@ impl<T: Clone> Replica<T> {
         bytes: &mut Bytes,
         WriterTerms { visitor, must_win, has_read }: WriterTerms,
     ) -> Result<(), Unserved> {
+        // One very busy key must not fill the memtable faster than it can be flushed.
         if self.store.awaits_flush(key) {
             return Err(Refusal::overloaded(Resource::Writes).into());
         }
@@ -44,31 +58,40 @@ impl<T: Clone> Replica<T> {
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let object = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(object, &self.limits));
+
+        // Each session that writes to a key stays in its context for days. A key with too many is
+        // *crowded*, and asks further clients to write without their session.
         if visitor.is_some_and(|session| self.limits.crowds_out(object, session)) {
             return Err(Refusal::Request(RequestError::Crowded).into());
         }
 
-        // The delta stays encoded while it waits, because a decoded one can take many times the
-        // memory.
+        // Decode the delta only now. While the request waited for its row, the decoded form could
+        // have taken many times the memory.
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         match checks.check_content(object, &delta, must_win) {
+            // The context has too many gaps for this session, but a write without one leaves none.
             Err(Refusal::Request(error)) if visitor.is_some() && error.is_crowding_by_gaps() => {
                 return Err(Refusal::Request(RequestError::Crowded).into());
             }
             verdict => verdict?,
         }
+
+        // The client has bound the delta to an older state of a counter, which has since expired or
+        // been summed up by tombstone GC. Merging the delta would give a wrong total.
         if object.is_sum_split_by(&delta, self.calendar.horizon) || object.is_revived_by(&delta) {
             return Err(Refusal::Request(RequestError::CounterChanged).into());
         }
         checks.take_space(object, &delta, &mut self.last_space, &self.quotas)?;
 
+        // Store the delta. `Validated` leaves before the sync, so that the disks of all replicas
+        // work at the same time. Only the ack counts towards the quorum.
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
         cx.out.push(ReplicaEffect::Respond {
             to: cx.from.clone(),
             response: PeerResponse::Validated,
         });
         let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: None };
-        self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
+        self.ack_with_backpressure(cx.now, lsn, ack, cx.out);
         Ok(())
     }
 
@@ -107,10 +130,11 @@ pub(super) struct WriteChecks<'a> {
 }
 
 impl WriteChecks<'_> {
-    /// Checks the actor, the type and the limits of a delta. `Behind`: the delta removes additions
-    /// to a counter that this replica does not know yet, and another replica may validate it.
+    /// Checks the actor, the type and the limits of a delta.
     pub(super) fn check_fit(&self, current: &Object, delta: &Object) -> Result<(), Refusal> {
         check_actor(delta, self.calendar)?;
+        // The delta resets a counter beyond the additions that this replica knows, so it could
+        // remove future ones, too. A replica that is up to date can tell whether they exist.
         if !floors_known(current, delta, self.calendar.horizon) {
             return Err(Refusal::Behind);
         }
@@ -118,7 +142,7 @@ impl WriteChecks<'_> {
             .map_err(|refusal| Refusal::Request(refusal.into()))
     }
 
-    /// Does the same, and checks the date.
+    /// Checks all that `check_fit` does, and that a last-write-wins value would not lose at once.
     pub(super) fn check_content(
         &self,
         current: &Object,
@@ -143,8 +167,9 @@ impl WriteChecks<'_> {
     }
 }
 
-/// Checks that no older value of an `lww` key hides the value of `delta`; see
-/// `Object::superseding`.
+/// Checks that no older value of a last-write-wins key hides the value of `delta` by a later date.
+/// The client would take the ack for success, although no read shows its value. With the error, it
+/// can bind the write again under a later date.
 pub(super) fn check_date(
     current: &Object,
     delta: &Object,
@@ -155,11 +180,12 @@ pub(super) fn check_date(
     later.map_or(Ok(()), |hlc| Err(Refusal::Request(RequestError::Superseded { hlc })))
 }
 
-/// Checks that the actor of a client's write has not ended. Other replicas may purge it as soon as
-/// its day is settled.
+/// Checks a client's write against the calendar of tombstone GC. Each actor ends on a certain day.
+/// Once that day is over, other replicas may begin to purge the actor, so its writes are refused.
 pub(super) fn check_actor(delta: &Object, calendar: Calendar) -> Result<(), Refusal> {
-    // The client has read from nodes that have gone on without this one. Its floor would drop
-    // writes that only this one has.
+    // The delta claims to have seen all writes up to a day that is not over for this node, because
+    // its client has read from nodes that went on without this one. Merging it would drop the
+    // writes of that day that only this node has.
     if delta.purged_through() > calendar.closed() && !Rule::FloorsAreKnown.is_broken() {
         return Err(Refusal::Behind);
     }

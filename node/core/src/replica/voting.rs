@@ -1,10 +1,16 @@
 //! Votes on the states of keys in consistent keyspaces: this replica is an acceptor of Paxos for
 //! each of its keys.
 //!
-//! Shape: promises and accepted states are deltas of the key's object, so a vote is an ordinary
-//! write.
+//! An acceptor answers `Prepare` with a promise to ignore all lower ballots, and `Accept` by
+//! storing the proposed state, unless it has promised a higher ballot (Paxos Made Simple, §2.2). As
+//! in CASPaxos, the value is the key's whole state, and there is no log. Promises are made for an
+//! *epoch*, a range of ballots, so that one `Prepare` serves many writes.
+//!
+//! Promises and accepted states are deltas of the key's object, so a vote is an ordinary write.
+//!
+//! Invariant: a vote leaves only when the object that it describes is synced. An acceptor that
+//! forgot a promise in a crash could let two values be chosen.
 //! Source: docs/design/conditional-writes.md#rounds.
-//! Invariant: a vote leaves only when the object that it describes is synced.
 
 use bytes::Bytes;
 use shoal_protocol::conditional::{Epoch, Standing, Vote, VoteRequest};
@@ -18,8 +24,7 @@ use super::{Replica, ReplicaEffect};
 use crate::rules::Rule;
 
 /// Returns the vote of a replica whose object has the canonical bytes `held`, and the delta that it
-/// must store first. Each key counts as having promised the floor of the last day that is over, so
-/// that tombstone GC can settle all below it.
+/// must store first.
 ///
 /// # Errors
 /// `Malformed`: one of the objects does not decode.
@@ -29,7 +34,10 @@ pub fn vote(
     calendar: Calendar,
 ) -> Result<(Vote, Option<(Object, Bytes)>), Refusal> {
     let before = Standing::of(&Object::context_in(held).map_err(|_| Refusal::Malformed)?);
+    // The proposer gets the object only if it is newer than the one that it has.
     let shown = |have| (before.accepted > have).then(|| held.clone());
+    // Tombstone GC purges rows together with their promises. So every key counts as having promised
+    // the epoch at the start of yesterday, and a late request cannot revive a purged row.
     let floor = if Rule::ClosedDaysTakeNoVotes.is_broken() {
         Epoch(0)
     } else {
@@ -44,6 +52,7 @@ pub fn vote(
             (Vote { is_granted: true, standing: before, object: shown(*have) }, None)
         }
         VoteRequest::Prepare { epoch, have } => {
+            // Each epoch is promised only once, so two proposers cannot both win it.
             if *epoch < promised || *epoch == promised && !Rule::EpochsAreUnique.is_broken() {
                 return Ok(refusal);
             }
@@ -58,6 +67,7 @@ pub fn vote(
             let standing = Standing::of(object.context());
             let is_outdated =
                 standing.accepted.epoch() < promised && !Rule::PromisesAreKept.is_broken();
+            // Keep the promise, and never go back to an earlier state if requests are reordered.
             if is_outdated || standing.accepted < before.accepted {
                 return Ok(refusal);
             }
@@ -82,10 +92,11 @@ impl<T: Clone> Replica<T> {
 
         let voted = |lsn| ReplicaEffect::Voted { to: cx.from, partition: cx.partition, lsn, vote };
         let Some((delta, bytes)) = delta else {
-            self.leave_at(held_lsn, voted(held_lsn), cx.out);
+            self.respond_when_synced(held_lsn, voted(held_lsn), cx.out);
             return Ok(());
         };
 
+        // A promise, or the same write under a new ballot, is no change for a watch.
         let is_hidden = matches!(request, VoteRequest::Prepare { .. })
             || visible.object().has_same_write(&delta);
 
@@ -126,12 +137,13 @@ impl<T: Clone> Replica<T> {
         if is_hidden {
             self.store.hide_from_watches(key, held_lsn, lsn);
         }
-        self.leave_with_backpressure(cx.now, lsn, voted(lsn), cx.out);
+        self.ack_with_backpressure(cx.now, lsn, voted(lsn), cx.out);
         Ok(())
     }
 }
 
-/// A vote for a key with a transaction, which adds no bytes of values.
+/// A vote for a key with a transaction, which adds no bytes of values. A nearly full disk takes it,
+/// so that transactions can end.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BareStep {
     /// The row gets its first intent or open record.
@@ -154,5 +166,6 @@ impl BareStep {
     }
 }
 
-/// Bytes by which a row may grow on a nearly full disk: a few stored results.
+/// Bytes by which a row may grow on a nearly full disk: the outcomes of a few writes, which it
+/// keeps to recognize their retries.
 const STORED_RESULTS_BYTES: usize = 256;

@@ -1,29 +1,33 @@
-//! The replica's side of a watch: reports which keys have changed after a given mark.
+//! The replica's side of a watch: reports which keys have changed after a given *mark*, a position
+//! in the store's change feed.
 //!
-//! Shape: a request waits in the store until there is a change, or until its time is over. After
-//! the response, nothing about it is kept.
-//! Bound: the waiting requests take `WAITING_BYTES_MAX`, and those of tenants that have few some
-//! more.
+//! A request waits in the store until there is a change, or until its time is over. After the
+//! response, nothing about it is kept. The waiting requests take at most `WAITING_BYTES_MAX`, and
+//! those of tenants that have few some more.
+//!
 //! Invariant: a mark counts only in the store that made it. A request with another store's mark is
-//! served at once with the current mark and a gap. The coordinator decides whether the client must
-//! start again.
+//! served at once with the current mark and a *gap*, which says that changes may be missing. The
+//! coordinator decides whether the client must start again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use shoal_protocol::address::Place;
 use shoal_protocol::error::Resource;
 use shoal_protocol::id::{Lsn, Tenant};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
-use shoal_protocol::watch::{Mark, WatchRequest, WatchResponse};
+use shoal_protocol::watch::{Mark, ShownRow, WatchRequest, WatchResponse};
 use shoal_storage::{Changed, NewWatch, RowKey, WatchId};
 
-use super::serving::RequestContext;
+use super::serving::{RequestContext, Unserved};
 use super::{Replica, ReplicaEffect, refuse};
 use crate::admission::Shares;
 
 /// Requests that wait for a change.
 #[derive(Debug)]
 pub(super) struct Watchers<T> {
+    /// Each request with the end of its wait, its tenant and its memory.
     watchers: BTreeMap<WatchId, (T, WatchEnd, Option<Tenant>, usize)>,
     /// Their memory in bytes.
     shares: Shares,
@@ -70,8 +74,54 @@ impl<T> Watchers<T> {
 }
 
 impl<T: Clone> Replica<T> {
+    /// Serves one of the requests that a watch makes.
+    pub(super) fn serve_watch(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        request: &WatchRequest,
+    ) -> Result<(), Unserved> {
+        match *request {
+            WatchRequest::Show { ref place, bytes_max } => {
+                let key = RowKey::new(cx.partition, place);
+                return self.show(cx, &key, bytes_max);
+            }
+            WatchRequest::Changes { after, wait_ms, watch_number, .. }
+            | WatchRequest::PartitionChanges { after, wait_ms, watch_number, .. } => {
+                let until = cx.now.instant + Duration::from_millis(wait_ms.into());
+                self.watch(cx, request, after, WatchEnd { until, watch_number });
+            }
+            WatchRequest::Cancel { watch_number, .. } => self.cancel_watch(cx, watch_number),
+        }
+        Ok(())
+    }
+
+    /// Responds to a watch with the object and its position in the change feed.
+    fn show(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        bytes_max: Option<u32>,
+    ) -> Result<(), Unserved> {
+        // A row that was removed has no lsn any more. Its watch still needs a response that is
+        // newer than its last change.
+        let place = key.place();
+        let limit = self.store.watch_limit(key.partition(), &place, false);
+        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
+        let lsn = visible.lsn();
+        let object = visible.bytes();
+        let digest = visible.digest().ok_or(Refusal::NotSynced)?;
+        let bytes = u32::try_from(object.len()).unwrap_or(u32::MAX);
+        let object = bytes_max.is_none_or(|max| bytes <= max).then_some(object);
+        let Place { collection, key, .. } = place;
+        let row =
+            ShownRow { collection, key, object, digest, bytes, at: self.mark(lsn.max(limit)) };
+        let response = PeerResponse::Watch(WatchResponse::Shown(Box::new(row)));
+        self.respond_when_synced(lsn, ReplicaEffect::Respond { to: cx.from, response }, cx.out);
+        Ok(())
+    }
+
     /// Responds when a watched key has changed after the mark `after`, or when the wait is over.
-    pub(super) fn watch(
+    fn watch(
         &mut self,
         cx: RequestContext<'_, T>,
         request: &WatchRequest,
@@ -97,7 +147,7 @@ impl<T: Clone> Replica<T> {
             return out.push(refuse(from, Refusal::overloaded(Resource::Watches)));
         }
 
-        // A probe waits for no change, but may take until its deadline to read the feed.
+        // A request that waits for no change may still take until its deadline to read the feed.
         let waits = now.instant < wait.until;
         if !waits {
             wait.until = deadline;
@@ -113,7 +163,7 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Drops the request with this watch number, if it still waits.
-    pub(super) fn cancel_watch(&mut self, cx: RequestContext<'_, T>, watch_number: u64) {
+    fn cancel_watch(&mut self, cx: RequestContext<'_, T>, watch_number: u64) {
         if let Some(&id) = self.watches.by_number.get(&watch_number) {
             self.store.unwatch(id);
             cx.out.extend(self.watches.take(id).map(|to| ReplicaEffect::Dropped { to }));
@@ -187,7 +237,6 @@ const WAITING_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 192 << 20 };
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::address::Place;
     use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
 
     use super::*;

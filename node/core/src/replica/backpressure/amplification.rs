@@ -1,9 +1,11 @@
 //! Delta amplification: limits how fast a replica hands out deltas that are much larger than their
 //! operations.
 //!
-//! A removal contains its context, and a floor for each counter that it resets. So a request of a
-//! few bytes can have a response of megabytes, which neither its link nor its coordinator has
-//! counted. The queues charge only its time and its write.
+//! The delta of a removal contains its context, and the totals of each counter that it resets. So a
+//! request of a few bytes can have a response of megabytes, which neither its link nor its
+//! coordinator has counted. The queues charge only its time and its write. Each credential
+//! therefore has a token bucket for these bytes.
+//!
 //! Units: encoded bytes. Invariant: an operation with a small delta is never refused here.
 
 use std::time::Duration;
@@ -44,7 +46,8 @@ impl DeltaAmplification {
     }
 }
 
-/// The rate, 8 MB a second. Guess: a small part of what a link carries.
+/// The rate, 8 MB a second. Guess: a small part of what a link carries. A lower one refuses more
+/// deletes of large objects; with a higher one, one client could crowd others out of a link.
 const BYTES_PER_US: u64 = 8;
 /// The bucket holds the bytes of this time.
 const BURST: Duration = Duration::from_millis(250);

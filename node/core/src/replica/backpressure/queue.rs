@@ -1,12 +1,17 @@
 //! The write queue: lets the writes of a store wait while it has no room, and serves their tenants
 //! fairly.
 //!
-//! Shape: a store has *room* while its WAL's window, its memtables and its flush debt are below
-//! their limits. Syncs and flushes make room, so writes are served at the rate of the disk. That
-//! can take seconds. Meanwhile tenants that write little draw on a *reserve*, up to a hard ceiling.
-//! Source: docs/design/admission.md#writes. Units: the *cost* of a write is its bytes in the WAL
-//! plus its flush debt.
-//! Invariant: while writes wait, the reserve is renewed only after they were given as much.
+//! A store has *room* while three things are below their limits: the bytes of the WAL that wait for
+//! a sync, the memtables, and the *flush debt*, which is the size of the objects that the next
+//! flush must decode. Syncs and flushes make room, so writes are served at the rate of the disk.
+//!
+//! That can take seconds, and one client's import should not stall the small writes of all others.
+//! So tenants that write little pass the queue on a *reserve* of memory, up to a hard ceiling.
+//!
+//! Units: the *cost* of a write is its bytes in the WAL plus its flush debt.
+//! Invariant: while writes wait, the reserve is renewed only after they were given as much. So
+//! small writers cannot starve the large ones either.
+//! Source: docs/design/admission.md#writes.
 
 use shoal_protocol::conditional::VoteRequest;
 use shoal_protocol::error::{RequestError, Resource};
@@ -37,13 +42,18 @@ pub(crate) struct WriteQueue<T> {
     pub(crate) meter: Meter,
 }
 
-/// The way on which a request has passed the queue.
+/// Why a request may pass the queue. This decides what its cost is charged to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Passage {
+    /// The store has room and no write waits, or the request writes nothing.
     Free,
+    /// It fits into its tenant's share of the reserve.
     Reserve,
+    /// It cannot wait, and fits into its tenant's separate share for such writes.
     Immediate,
+    /// It cannot wait and exceeds that share, so its tenant goes into debt in the queue.
     Advance,
+    /// It has waited, and its turn has come.
     Released,
 }
 
@@ -51,8 +61,10 @@ pub(crate) enum Passage {
 enum WriteKind {
     /// No replica has accepted it. It needs its row.
     New,
+    /// Another replica has accepted it, or it is a repair.
     Accepted,
-    /// It cannot wait, because the rounds of other tenants or a handoff count on it.
+    /// A vote or a hint. It cannot wait, because the Paxos rounds of other tenants or a handoff
+    /// count on it.
     Immediate,
 }
 
@@ -84,9 +96,9 @@ impl<T> WriteQueue<T> {
     /// Returns how a request may pass now; `None` if it must go to `push`.
     pub(crate) fn passage(&self, store: &Store, incoming: &IncomingRequest<T>) -> Option<Passage> {
         let Some(kind) = WriteKind::of(&incoming.request) else { return Some(Passage::Free) };
-        // It has waited for its row since. In the queue, it would be behind later writes of its
-        // key.
-        // But it has taken no room meanwhile, so the whole queue may have been released with it.
+        // This write has had its turn, and has then waited for its row. Back in the queue, it would
+        // be behind later writes of its key, so it passes. But there is a limit: such writes take
+        // no room while they wait, so the whole queue may have been released with this one.
         if incoming.is_released
             && spares_reserve(store)
             && store.unsynced_bytes() < 2 * self.window.bytes()
@@ -97,12 +109,13 @@ impl<T> WriteQueue<T> {
         if self.waiting.is_empty() && !fills_wal && has_memory(store) {
             return Some(Passage::Free);
         }
-        // Such a write only asks for its row, and comes here again.
+        // A new write whose row is not cached only asks for that row, and comes here again.
         let lacks_row = |place| store.cached_bytes(&RowKey::new(incoming.partition, place)) == 0;
         if kind == WriteKind::New && incoming.request.place().is_some_and(lacks_row) {
             return Some(Passage::Reserve);
         }
 
+        // There is no room. Try the reserve, unless the write would overtake others of its tenant.
         let tenant = Tenant::from(incoming.tenant);
         let bytes = incoming.request.written_bytes().unwrap_or(0);
         let share = (store.reserve_bytes() / RESERVE_SHARES).max(WINDOW_BYTES_MIN);
@@ -135,7 +148,8 @@ impl<T> WriteQueue<T> {
         out: &mut Vec<ReplicaEffect<T>>,
     ) {
         let until = match WriteKind::of(&incoming.request) {
-            // The client should hear that nothing was written.
+            // Refuse it well before its deadline, so that the client hears that nothing was
+            // written.
             Some(WriteKind::New) => now + incoming.deadline.since(now) / 2,
             Some(WriteKind::Accepted) => incoming.deadline,
             Some(WriteKind::Immediate) | None => {
@@ -229,6 +243,8 @@ impl<T: Clone> Replica<T> {
                 expired.into_iter().map(|(_, (_, incoming))| refuse(incoming.from, OVERLOADED)),
             );
         }
+
+        // Renew the reserve once the waiting writes have got as much as was taken from it.
         let taken = writes.reserve.total() + writes.immediate.total();
         let is_repaid = writes.waiting.is_empty() || writes.released >= taken;
         if taken + writes.released > 0 && is_repaid && writes.has_room(&self.store) {

@@ -1,9 +1,14 @@
 //! Decides which writes a disk takes when its space is scarce.
 //!
 //! Each tenant may then add only a share of content, so that one cannot take the rest of the disk
-//! from all others. A removal can make its row larger: it adds dots, resets of counters, and
+//! from all others. When space is lower still, only removals are taken.
+//!
+//! Even a removal can make its row larger: it adds dots to the context, resets of counters, and
 //! removals that wait for writes that never come. So each tenant may add only a little in this way,
 //! until there is enough space again.
+//!
+//! The store keeps a *ballast* file, which it gives up when the disk is full so that it can still
+//! delete rows.
 //! Source: docs/design/storage.md#full-disks. Units: bytes of encoded objects.
 
 use shoal_protocol::id::Tenant;
@@ -155,7 +160,8 @@ pub(crate) fn check_space(free_space: DiskSpace, delta: &Object) -> Result<(), R
 }
 
 /// Bytes of disk that a delta takes in addition to its content. Guess: a row with its key and its
-/// entry in the feed.
+/// entry in the feed. With less, many tiny writes could take far more than their share; with more,
+/// a tenant would be stopped while it has used little.
 pub(crate) const ROW_BYTES: usize = 256;
 /// The least space that a write can take in the WAL.
 const WAL_BLOCK_BYTES: usize = 4_096;

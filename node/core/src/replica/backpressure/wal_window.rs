@@ -80,6 +80,8 @@ impl WalWindow {
             self.slow_until = now + SLOW_FOR;
         }
 
+        // Estimate the latency of the disk from small syncs, whose time does not depend on their
+        // size.
         if self.bytes == WINDOW_BYTES_MIN {
             // No smaller window is left to try.
             self.latency = delay;
@@ -87,8 +89,8 @@ impl WalWindow {
             self.latency = (self.latency * 3 + delay) / 4;
         }
 
-        // A small sync tells nothing about the rate, and a quick one only that it is at least so
-        // high.
+        // Set the window to what the disk writes in the target delay. A small sync tells nothing
+        // about the rate, and a quick one only that it is at least so high.
         let target = DELAY_MIN.max(self.latency * 4);
         let fitting = (bytes as u128 * target.as_micros() / delay.as_micros().max(1))
             .min(QUEUE_BYTES_MAX as u128) as usize;
@@ -98,9 +100,12 @@ impl WalWindow {
     }
 }
 
-/// The least target delay. Guess: ten syncs of a usual disk, and too short for a user to notice.
+/// The least target delay. Guess: ten syncs of a usual disk. A shorter one makes syncs smaller and
+/// lowers the throughput; with a longer one, each ack waits longer beside a busy writer.
 const DELAY_MIN: Duration = Duration::from_millis(25);
-/// The wait from which a sync is slow. Guess: twice the target delay of a distant disk.
+/// The wait from which a sync is slow. Guess: twice the target delay of a disk on a network. With a
+/// shorter one, such a disk would cause warnings; with a longer one, a failing disk would cause
+/// none.
 const SLOW_AFTER: Duration = Duration::from_millis(500);
 /// How long a disk then counts as slow, so that the warning does not flap, and ends without further
 /// writes.
