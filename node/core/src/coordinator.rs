@@ -3,15 +3,26 @@
 //!
 //! Any node can coordinate: the node that a client asks does so for that request (Dynamo §4.5). It
 //! checks the request, asks the replicas, counts their responses and responds to the client. Its
-//! own replica gets the same messages as the replicas on other nodes.
+//! own replica gets the same messages as the replicas on other nodes. The protocols of reads and
+//! writes are in `quorum`; this module keeps the requests in flight, and gives them their events.
+//!
+//! 1. `admission` starts a request, at once or when there is time and memory for it.
+//! 2. From then on it is a quorum operation (`Op`), which `step` calls for every event. Or it is a
+//!    `Task`, which consists of further requests (`tasks`).
+//! 3. `call` delivers the response.
+//!
 //! Shape: the node calls `start`, `start_batch`, `on_response`, `peer_down`, `view_changed` and
 //! `tick`. After each call it sends the replica requests of `poll_request`, and performs the
-//! `Effect`s that were appended. `admission` starts a request, at once or when there is time and
-//! memory for it. From then on it is a quorum operation (`Op`), which `step` calls for every event,
-//! or a `Task`, which starts further requests (`tasks`). `call` delivers the responses of both.
-//! Invariants: every request gets exactly one response, at its deadline at the latest. If some
-//! replica may have stored a write, the response is success or `unknown`, never a failure. The
-//! coordinator uses no sockets and no storage; all it knows about other nodes is in `ClusterView`.
+//! `Effect`s that were appended. The coordinator uses no sockets and no storage; all it knows about
+//! other nodes is in `ClusterView`.
+//!
+//! Invariants:
+//! - Every request gets exactly one response, at its deadline at the latest, because a client or a
+//!   task waits for it.
+//! - If some replica may have stored a write, the response is success or `unknown`, never a
+//!   failure.
+//! - Nothing about a request is needed once its replicas have responded. So a client can send its
+//!   next request, or a retry, to any other node.
 
 mod abandoned;
 mod admission;
@@ -72,6 +83,7 @@ use crate::task::transaction::UNAWAITED;
 /// The requests in flight at this node. `T` is the node's id of a client request.
 #[derive(Debug)]
 pub struct Coordinator<T> {
+    /// The quorum operations in flight.
     ops: Table<OpId, RunningOp<T>>,
     tasks: Table<OpId, RunningTask<T>>,
     /// Requests to replicas that have no response yet.
@@ -83,16 +95,18 @@ pub struct Coordinator<T> {
     /// The keys that have a `TransactionRecovery`.
     recovering: BTreeSet<Place>,
     next_id: u64,
+    /// How long replicas have taken for reads lately.
     hedge: Hedge,
     metrics: CoordinatorMetrics,
     hot: HotCollections,
-    /// Writes that have their response and still wait for acks of some replicas.
+    /// Writes that *linger*: they have their response, and still wait for acks of some replicas.
     lingering_count: usize,
     watches: WatchCounts,
     limits: Limits,
     budget: Budget,
     /// Work that waits for the processor.
     queued: QueuedWork<T>,
+    /// The processor time that is left for the current tenant.
     pub(crate) quantum: Quantum,
     /// Scans that wait until the budget has capacity for a page.
     waiting: Waiting,
@@ -102,8 +116,10 @@ pub struct Coordinator<T> {
     /// Replica requests that the node has not fetched with `poll_request` yet.
     unsent: VecDeque<OutgoingRequest<T>>,
     shared_polls: SharedPolls,
+    /// Requests that wait until the groups of their user were looked up.
     gate: GroupGate,
     pub(crate) pauses: TransactionPauses,
+    /// The keys for which transactions compete.
     contention: Contention,
     /// The caller of the rounds of shared polls, and of the reads of groups. No client has this id.
     no_caller: T,
@@ -233,6 +249,7 @@ impl<T: Copy> Coordinator<T> {
         self.start_waiting(cluster, out);
     }
 
+    /// Passes a response to the operation that waits for it.
     fn apply_response(
         &mut self,
         cluster: ClusterView<'_>,
@@ -249,14 +266,15 @@ impl<T: Copy> Coordinator<T> {
         let Some(sent) = sent else { return self.abandoned.on_response(request_id) };
         let took = cluster.now.instant.since(sent.at);
         self.metrics.on_response(sent.to, &response, took);
+        // Only reads of other nodes in this region tell when to hedge.
         if matches!(response, PeerResponse::State { .. } | PeerResponse::Same)
             && sent.to != cluster.me
             && cluster.crossing(sent.to).is_zero()
         {
             self.hedge.record(sent.to, took);
         }
-        // The replica may be behind the new horizon, and show a value whose removal the others have
-        // purged.
+        // Tombstones may have been purged since the request was made. The response could show a
+        // value whose removal the other replicas no longer remember, so the replica is asked again.
         let is_outdated = sent.horizon != cluster.calendar.horizon && response.shows_objects();
         let response =
             if is_outdated { PeerResponse::Refused(Refusal::UnknownView) } else { response };
@@ -309,7 +327,7 @@ impl<T: Copy> Coordinator<T> {
 
     /// Ends the requests of clients that have gone, and releases their memory. Writes run on
     /// without a client, because their missing acks must be noted for handoff. So do transactions,
-    /// whose intents would block others.
+    /// whose prepared writes would block others.
     pub fn forget(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) {
         for permit in self.permits_of(&is_gone) {
             self.shedding.end(now, permit, PermitEnd::ClientGone);
@@ -352,6 +370,7 @@ impl<T: Copy> Coordinator<T> {
             .collect()
     }
 
+    /// Registers an operation, and counts it for its client. The caller starts it.
     fn insert(
         &mut self,
         cluster: ClusterView<'_>,
@@ -446,12 +465,15 @@ impl<T: Copy> Coordinator<T> {
                     request_id,
                     InFlightRequest { op: id, to, at: now, horizon, waits_for_changes },
                 );
+                // A long scan makes many requests. Drop the ids of completed ones before the list
+                // grows.
                 if entry.request_ids.len() == entry.request_ids.capacity() {
                     entry.request_ids.retain(|earlier| self.in_flight.get(earlier).is_some());
                     entry.request_ids.reserve(entry.request_ids.len());
                 }
                 entry.request_ids.push(request_id);
             }
+            // A fallback keeps a hint in another partition than that of the key.
             let partition = entry
                 .op
                 .partition()
@@ -463,6 +485,7 @@ impl<T: Copy> Coordinator<T> {
                 is_relaxed,
                 ..outgoing.with_caller(entry.caller)
             };
+            // Only requests to other nodes pass flow control, which may drop a read repair.
             if to == cluster.me {
                 self.unsent.push_back(outgoing);
             } else if is_awaited || !self.flow.sheds(&outgoing) {
@@ -473,6 +496,7 @@ impl<T: Copy> Coordinator<T> {
         out.extend(exchange_metadata.into_iter().map(|with| Effect::ExchangeMetadata { with }));
         out.extend(pending_handoffs.into_iter().map(Effect::PendingHandoff));
 
+        // A write that has responded counts as lingering until it is removed.
         if let Op::Write(write) = &entry.op
             && write.has_responded()
             && !std::mem::replace(&mut entry.lingers, true)
@@ -507,6 +531,7 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
+    /// Drops an operation with its timers, its counts and its open replica requests.
     fn remove(&mut self, now: Instant, id: OpId) {
         if let Some(entry) = self.ops.remove(&id) {
             self.timers.remove(&(entry.deadline, id));
@@ -530,8 +555,9 @@ impl<T: Copy> Coordinator<T> {
     }
 }
 
-/// Returns whether one more write may wait for acks. Each 100 ms to the farthest region add
-/// `LINGERING_MAX`, up to three times.
+/// Returns whether one more write may wait for acks. Acks from other regions take longer, so more
+/// writes wait for them at a time: each 100 ms to the farthest region add `LINGERING_MAX`, up to
+/// three times.
 fn may_linger(cluster: ClusterView<'_>, lingering_count: usize) -> bool {
     let steps = (lingering_count / LINGERING_MAX) as u128;
     steps == 0
@@ -543,7 +569,8 @@ fn may_linger(cluster: ClusterView<'_>, lingering_count: usize) -> bool {
 const LATE_READS_MAX: usize = 256;
 /// Number of completed writes that may wait for further acks at the same time. Beyond it, the
 /// missing acks of a write are noted for handoff as soon as it completes. Guess: the writes that a
-/// node completes in the second or so before a hung replica is noticed.
+/// node completes in the second or so before a hung replica is noticed. With fewer, replicas that
+/// are only slow would get more writes twice; more take memory that no client's share counts.
 const LINGERING_MAX: usize = 10_000;
 
 #[cfg(test)]

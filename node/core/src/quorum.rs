@@ -1,11 +1,25 @@
 //! Quorum operations: each one asks the replicas of a key or a range, and counts their responses.
 //!
-//! Shape: `validate` checks a request, which then becomes an `Op`: a `read`, `write`, `proposing`,
-//! `scan`, `watch` or `backup`. The coordinator calls it for every event, with an `OpContext` that
-//! collects its requests to replicas. `scope` chooses the replica sets, `tally` counts the
-//! responses, and `flow_control` limits what is in flight to one node.
+//! Begin with `write` and `read`, which are Dynamo's `put()` and `get()` (§4.5), and with `tally`,
+//! which counts for both. Like the state machines of Dynamo §5, an operation is a value that is
+//! called for each event: its start, a response, a lost node or a timer. It does no I/O. It leaves
+//! its requests to replicas in an `OpContext`, and the coordinator sends them.
+//!
+//! | module | what for |
+//! |---|---|
+//! | `validate`, `op` | checks a client's request, and makes an operation (`Op`) of it |
+//! | `scan`, `watch`, `backup` | pages of rows, changes as they happen, and changed keys |
+//! | `proposing` | passes requests for consistent keyspaces to Paxos |
+//! | `scope` | chooses the regions in which a quorum is needed |
+//! | `flow_control`, `size` | limit the bytes in flight to one node, and the memory of responses |
+//!
+//! Invariants:
+//! - An operation does not know whether a client or a task waits for it, and imports nothing from
+//!   `task`. So a new kind of task cannot change how replicas are asked.
+//! - An unknown outcome is never reported as success or failure, because a client acts on what it
+//!   is told.
+//!
 //! Source: docs/design/requests.md.
-//! Invariant: an operation does not know whether a client or a task waits for it.
 
 pub(crate) mod backup;
 pub(crate) mod busy_keys;
@@ -48,8 +62,10 @@ pub(crate) const OVERLOADED: RequestError = RequestError::overloaded(Resource::M
 /// Bytes counted for a request before replicas have responded: about what the coordinator stores
 /// for it.
 pub(crate) const OP_BYTES: usize = 1 << 10;
-/// Most rows in one response that must be confirmed.
+/// Most rows in one response for a consistent keyspace, where each may need a Paxos read to confirm
+/// it.
 pub(crate) const CONFIRMED_ROWS_MAX: usize = 256;
 /// Delay before a replica request is repeated that was refused because of a differing view. Guess:
-/// a few round trips, in which the two nodes exchange their views.
+/// a few round trips, in which the two nodes exchange their views. With a shorter one, the request
+/// would often be refused again; a longer one stalls requests at each change of the layout.
 pub(crate) const VIEW_RETRY: Duration = Duration::from_millis(25);

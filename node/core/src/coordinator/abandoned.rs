@@ -1,9 +1,10 @@
 //! Requests that replicas have not responded to when their operation ends.
 //!
-//! Invariant: a client cannot pile up work at replicas by leaving, or by short deadlines. The
-//! requests of a watch are cancelled or no longer sent, like those of a read or a write. The pages
-//! of a scan count against the client's share until they arrive or expire, but never with more than
-//! the scan had reserved.
+//! The requests of a watch are cancelled. Those of a read or a write are dropped if they have not
+//! left this node yet. The pages of a scan cannot be called back, so they count against the
+//! client's share until they arrive or expire, but never with more than the scan had reserved.
+//!
+//! Invariant: a client cannot pile up work at replicas by leaving, or by short deadlines.
 
 use std::collections::BTreeMap;
 
@@ -72,6 +73,8 @@ impl<T: Copy> Coordinator<T> {
 
     /// Gives up the open replica requests of an operation that has ended.
     pub(crate) fn abandon_requests(&mut self, now: Instant, ended: &RunningOp<T>) {
+        // The operation was abandoned if it has reached its deadline, or ends without a response
+        // because its client has gone. A watch reaches its deadline on purpose.
         let is_late = ended.deadline <= now && !ended.op.is_watch();
         let is_abandoned = is_late || ended.origin.is_some();
 

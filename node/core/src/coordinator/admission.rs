@@ -1,10 +1,16 @@
-//! Admission control: starts requests at once, from the backlog, or when there is memory for them.
+//! Admission control: starts requests at once, from a queue, or when there is memory for them.
 //!
-//! Shape: a batch is split into its items. Each request counts against its client's share of the
-//! memory. If clients send more requests than the node can start at once, the requests wait in
-//! `queued`. A scan also waits in `Waiting`, until there is memory for a page. While requests time
-//! out, `shedding` refuses some on arrival. A replica that *validates* a write does something else;
-//! see `validators`.
+//! On an idle node a request goes straight from `start` through `admit` to `start_one`. Otherwise:
+//!
+//! - While requests of its kind time out, `shedding` may refuse it on arrival.
+//! - If its rights depend on the groups of its user, it waits at the *gate* until those were read
+//!   (`task::groups`).
+//! - If its client's share of the memory is used up, it is refused. A scan waits instead, until
+//!   there is memory for a page (`waiting`).
+//! - If the processor is busy, it waits for its client's turn (`queued`).
+//!
+//! A batch is split into its items, and each of them takes these steps from the second on.
+//! Source: docs/design/admission.md.
 
 pub(crate) mod queued;
 pub(crate) mod shedding;
@@ -177,6 +183,7 @@ impl<T: Copy> Coordinator<T> {
         call: Call,
         out: &mut Vec<Effect<T>>,
     ) {
+        // The gate is a task, which makes the same request again once it knows the permission.
         if call.rights.policy().is_some()
             && self.granted(reply.origin).is_none()
             && let Some(need) = need_of(cluster, &call)
@@ -255,7 +262,8 @@ impl<T: Copy> Coordinator<T> {
                 client.account.check_watches(WatchDemand::of(watch).count)?;
                 self.watches.check(&client.account, WatchDemand::of(watch))?;
             }
-            // The requests of these tasks are counted instead.
+            // Count the request for the list of hot keys. These two kinds become tasks, whose own
+            // requests are counted instead.
             if !matches!(request, DataRequest::Numbered { .. } | DataRequest::ProposeOnce(_)) {
                 let subject = request.subject();
                 let collection = subject.collection.unwrap_or_default();
@@ -295,7 +303,7 @@ impl<T: Copy> Coordinator<T> {
             self.quantum.spend(entry.reservation.account().tenant(), 0);
             self.step(cluster, id, out, Op::start);
         }
-        self.waiting.looked(cluster.now.instant);
+        self.waiting.schedule_check(cluster.now.instant);
     }
 }
 
@@ -308,7 +316,8 @@ fn shed<T>(to: T, account: &Account) -> Effect<T> {
     }
 }
 
-/// Returns the length of a delta that takes as long to decode as the request takes to start.
+/// Estimates the processor time that starting a request takes. The unit is that of quanta: the
+/// length of a delta that takes as long to decode.
 fn start_bytes(request: &DataRequest) -> usize {
     if request.scan().is_some_and(|scan| scan.scope.spans_partitions()) {
         return QUANTUM_BYTES;

@@ -1,4 +1,11 @@
-//! The way of a response: to the client, or back to the task that has made the request.
+//! Delivers the response of an operation: to the client, or to the task that has made the request.
+//!
+//! Most responses go there directly. Three kinds first pass through a task of their own:
+//!
+//! - A write under an index of merged values waits for a read that repairs its key.
+//! - Rows of a consistent keyspace from a watch or a backup wait for Paxos reads that confirm them.
+//! - A request that has met an *intent*, the prepared write of an unfinished transaction, waits
+//!   until that is *settled*: applied or dropped.
 
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
@@ -62,6 +69,8 @@ impl<T: Copy> Coordinator<T> {
         step: Step,
         out: &mut Vec<Effect<T>>,
     ) {
+        // Count the memory of the step's result. A read for a scan may exceed the client's share,
+        // also if a task that settles intents stands between the two.
         let parent = self.ops.get(&id).and_then(|entry| entry.origin?.task());
         let parent = parent
             .and_then(|id| self.origin_of_settling(id).map_or(Some(id), |origin| origin.task()));
@@ -77,12 +86,16 @@ impl<T: Copy> Coordinator<T> {
         if matches!(step, Step::Respond(Ok(_))) && !matches!(entry.origin, Some(Origin::Relay(_))) {
             self.metrics.reached(&entry.op, now.since(entry.began));
         }
+
+        // Taking the origin makes sure that only the first response of an operation is delivered.
         if let Step::Respond(result) = step
             && let Some(origin) = entry.origin.take()
         {
             if let (Origin::Relay(number), Op::Write(write)) = (origin, &mut entry.op) {
                 out.push(Effect::Relayed { number, response: write.relay_response() });
             }
+
+            // The reservation leaves with the response, and the operation gets a new one.
             let mut rest = entry.reservation.account().reservation();
             // The client's connection stops counting the request now, but a write may still wait
             // for its first replica.
@@ -94,6 +107,7 @@ impl<T: Copy> Coordinator<T> {
             let reservation = std::mem::replace(&mut entry.reservation, rest);
             let reply = ReplySlot { origin, caller: entry.caller, reservation };
             let deadline = entry.deadline;
+
             let read_after =
                 if let Op::Write(write) = &mut entry.op { write.read_after.take() } else { None };
             match (entry.op.unconfirmed_keyspace(), read_after, result) {
@@ -180,6 +194,7 @@ impl<T: Copy> Coordinator<T> {
             }
             // The acks of a relay were sent when the write ended, before any read that follows it.
             Origin::Relay(_) | Origin::Detached => {}
+            // The parent is an operation, not a task: a scan that has asked for one of its rows.
             Origin::Task { id, index } if self.ops.get(&id).is_some() => {
                 // The scan has reserved memory for its whole page.
                 drop(reservation);

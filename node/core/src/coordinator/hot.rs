@@ -169,16 +169,17 @@ impl HotCollections {
     }
 }
 
-/// The time over which the rate of a hot spot is measured. Guess: longer than a burst.
+/// The time over which the rate of a hot spot is measured. Guess. With a shorter one, bursts would
+/// cause warnings; with a longer one, warnings would come later.
 const WINDOW_S: u64 = 10;
-/// The lowest rate of a hot spot at one coordinator. Guess: harmless unless many nodes coordinate
-/// as much.
+/// The lowest rate of a hot spot at one coordinator. Guess. A lower one would warn of harmless keys
+/// on a quiet cluster; a higher one could miss a key whose load many coordinators share.
 const HOT_PER_S_MIN: u64 = 100;
 /// Each request searches all counters, which takes at most a microsecond. A collection with more
 /// than 3 % of the requests is always found.
 const COUNTERS_COUNT: usize = 32;
 /// At this number of requests all counts are halved. Guess: seconds on a busy node, minutes on
-/// others.
+/// others. With fewer, the list would be noisier; with more, it would follow a change more slowly.
 const REQUESTS_COUNT_MAX: u64 = 1 << 16;
 /// Number of collections to report.
 const SHOWN_COUNT: usize = 5;

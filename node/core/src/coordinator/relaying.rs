@@ -1,9 +1,12 @@
 //! Starts the writes that other regions relay, and keeps this node's relays from holding up local
 //! writes.
 //!
-//! Source: docs/design/regions.md#levels-and-relays.
+//! A write crosses to each other region once. The node that gets it there, the *relay*, coordinates
+//! it for that region (`quorum::write::relays`).
+//!
 //! Invariant: no limit of a client refuses a relay, because its write was admitted in another
 //! region.
+//! Source: docs/design/regions.md#levels-and-relays.
 
 use shoal_protocol::id::RequestId;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
@@ -40,8 +43,9 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Gives up a relay that waits for a full window, unless the quorum can need it. Its region
-    /// gets a handoff instead.
+    /// Gives up a request to a relay that waits because the link is full, unless the quorum can
+    /// need it. A slow link between regions would otherwise fill this node with local writes. The
+    /// region gets the write by handoff instead.
     pub(super) fn shed_relay(
         &mut self,
         cluster: ClusterView<'_>,

@@ -1,5 +1,9 @@
 //! Runs tasks: calls them, and performs their steps.
 //!
+//! A *task* is a request that consists of other requests, such as a batch or a transaction
+//! (`task`). It never talks to replicas. It returns steps, such as "make this request" or
+//! "respond", and is called again with each result.
+//!
 //! Invariant: a task that ends takes its watch with it, because that could wait for minutes. Its
 //! other requests run to their end.
 
@@ -87,6 +91,7 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
+    /// Performs the steps of a task until none is left. A step can add further ones.
     fn run_task(&mut self, cluster: ClusterView<'_>, id: OpId, out: &mut Vec<Effect<T>>) {
         while let Some(running) = self.tasks.get_mut(&id) {
             let Some(step) = running.steps.pop_front() else {
@@ -143,6 +148,8 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
+    /// Drops a task with all that the coordinator has noted for it. Returns where its response
+    /// goes.
     pub(super) fn remove_task(&mut self, now: Instant, id: OpId) -> Option<ReplySlot<T>> {
         let RunningTask { reply, task, watch, wake, .. } = self.tasks.remove(&id)?;
         self.gate.remove(id.0);
@@ -169,7 +176,8 @@ impl<T: Copy> Coordinator<T> {
         is_gone: impl Fn(T) -> bool,
     ) -> BTreeSet<OpId> {
         let selected = self.tasks.select(|_, running| is_gone(running.reply.caller));
-        // A task has a greater id than the one that has started it.
+        // A task has a greater id than the one that has started it. So in this order, `kept` has
+        // each parent before its children are looked at.
         let ids: BTreeSet<OpId> = selected.into_iter().map(|(id, _)| *id).collect();
         let mut kept = BTreeSet::new();
         for id in ids {
@@ -276,12 +284,15 @@ impl<T: Copy> Coordinator<T> {
     }
 }
 
-/// Further timers wait for the next loop iteration. Guess: less than a millisecond of work.
+/// Most timers of the gate in one loop iteration; further ones wait for the next. Guess: less than
+/// a millisecond of work. More would delay other inputs, and with fewer a burst of timers fires
+/// later.
 const GATE_TIMERS_PER_TICK: usize = 256;
 /// The same for shared polls.
 const POLLS_PER_TICK: usize = 64;
 /// The same for tasks that sleep.
 const TASKS_PER_TICK: usize = 256;
 /// Most keys whose transactions are recovered at a time. Guess: those that a busy coordinator
-/// leaves when it dies.
+/// leaves when it dies. With fewer, more keys would wait for the next sweep; more take memory and
+/// Paxos rounds at once.
 const RECOVERIES_COUNT_MAX: usize = 1_024;

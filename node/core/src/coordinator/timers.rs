@@ -50,7 +50,7 @@ impl<T: Copy> Coordinator<T> {
                 entry.deadline = acks_until;
                 self.timers.insert((acks_until, id));
                 self.step(cluster, id, out, Op::out_of_time);
-                // It may exceed `LINGERING_MAX`, so its client pays for it.
+                // The write may now linger beyond `LINGERING_MAX`, so its client pays for it.
                 if let Some(RunningOp { reservation, .. }) = self.ops.get_mut(&id) {
                     reservation.set(reservation.bytes() + OP_BYTES);
                 }
@@ -70,6 +70,8 @@ impl<T: Copy> Coordinator<T> {
                 );
                 self.remove(cluster.now.instant, id);
             } else if let Op::Scan(scan) = &entry.op {
+                // This is not the deadline, but a time that the operation has asked for. Scans,
+                // reads and watches may then do costly work, and wait for their tenant's turn.
                 let bytes = if scan.is_yielding() { QUANTUM_BYTES } else { scan.unmerged_bytes() };
                 entry.wake = None;
                 self.wake_fairly(cluster, id, bytes, out);
@@ -98,5 +100,6 @@ impl<T> RunningOp<T> {
 }
 
 /// The least time that a write waits for missing acks, however short the client's deadline is.
-/// Guess: much longer than a sync of the WAL takes.
+/// Guess: much longer than a sync of the WAL takes. With a shorter time, slow acks would cause
+/// needless handoffs; with a longer one, writes to a hung replica would stay in memory for longer.
 pub(crate) const ACKS_WITHIN: Duration = Duration::from_secs(1);

@@ -1,4 +1,5 @@
-//! The age of writes that are on their way, for the lag of a region.
+//! The age of writes that other nodes have not acknowledged yet. It is a part of the *lag* of a
+//! region, which tells operators how far behind that region is.
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;

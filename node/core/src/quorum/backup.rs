@@ -1,11 +1,18 @@
 //! Requests of backups: one page of the keys that have changed in a partition, and the quorums of
 //! pinned reads.
 //!
-//! Shape: all replicas with a position are asked. One that does not respond, has another store or
-//! reports a gap is left out of the response, and the backup follows it no further.
-//! Source: docs/design/backups.md.
+//! Each replica has a *change feed*, which lists the keys that it has changed. A backup notes a
+//! position in the feeds of some replicas, and so *follows* them. The next backup asks these for
+//! the keys after their positions, and saves only those. Its reads are *pinned*: they include all
+//! followed replicas.
+//!
+//! A replica that does not respond, has another store, or no longer has its feed that far back is
+//! left out of the response, and the backup follows it no further.
+//!
 //! Invariant: the replicas of a response are a read quorum in each active layout, or there are
-//! none.
+//! none. With fewer, an acknowledged write could be in none of their feeds, so the backup must save
+//! the whole partition.
+//! Source: docs/design/backups.md#positions.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +38,8 @@ pub(crate) struct ChangeListing {
     keyspace: KeyspaceId,
     partition: Partition,
     r: Option<u8>,
-    /// Whether to ask for the absence of intents, and not for keys.
+    /// Whether to ask, instead of for keys, that no transaction has prepared a write since the
+    /// position.
     is_check: bool,
     scope: Scope,
     tally: Tally,
@@ -42,7 +50,7 @@ pub(crate) struct ChangeListing {
     /// The replicas that can be read, with or without a position.
     readable: Vec<NodeId>,
     /// When to go on without silent replicas, if the others are a quorum.
-    patient_until: Instant,
+    wait_for_all_until: Instant,
     /// `None` once the client has its response.
     page: Option<ChangedKeys>,
 }
@@ -87,7 +95,7 @@ impl ChangeListing {
             unasked: waiting.keys().copied().collect(),
             waiting,
             readable,
-            patient_until: cluster.now.instant,
+            wait_for_all_until: cluster.now.instant,
             page: Some(ChangedKeys { finished: true, ..ChangedKeys::default() }),
         })
     }
@@ -100,7 +108,7 @@ impl ChangeListing {
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
         let now = cx.cluster.now.instant;
         if !self.is_check {
-            self.patient_until = now + cx.deadline.since(now) / 2;
+            self.wait_for_all_until = now + cx.deadline.since(now) / 2;
         }
         self.woken(cx)
     }
@@ -116,8 +124,8 @@ impl ChangeListing {
             let request = PeerChanges { partition: self.partition, keyspace: self.keyspace, query };
             cx.send_request(node, ReplicaRequest::ChangedKeys(request));
         }
-        if cx.cluster.now.instant < self.patient_until {
-            cx.wake_at(self.patient_until);
+        if cx.cluster.now.instant < self.wait_for_all_until {
+            cx.wake_at(self.wait_for_all_until);
         }
         self.advance(cx)
     }
@@ -157,6 +165,7 @@ impl ChangeListing {
         let is_same_store = |after: FeedPosition| {
             after.store == store || Rule::PositionsNameTheirStores.is_broken()
         };
+        // A position means nothing in another store, or in one that has lost rows since.
         if self.waiting.remove(&from).is_some_and(|after| after.is_none_or(is_same_store))
             && let (Some(page), Some(lsn)) = (&mut self.page, found.next)
         {
@@ -192,7 +201,8 @@ impl ChangeListing {
 
     fn advance(&mut self, cx: &OpContext<'_>) -> Step {
         let has_quorum = self.tally.responses_count() >= self.tally.needed();
-        if !self.waiting.is_empty() && (!has_quorum || cx.cluster.now.instant < self.patient_until)
+        if !self.waiting.is_empty()
+            && (!has_quorum || cx.cluster.now.instant < self.wait_for_all_until)
         {
             return Step::Pending;
         }
@@ -208,6 +218,7 @@ impl ChangeListing {
 
         let Some(mut page) = self.page.take() else { return Step::Pending };
         if !has_quorum && !Rule::FeedsNeedQuorum.is_broken() {
+            // A response without positions makes the backup save the whole partition.
             page = ChangedKeys::default();
         }
         page.keys.sort_unstable();

@@ -1,9 +1,13 @@
 //! The keys for which transactions have competed lately.
 //!
+//! A transaction that wants such a key first waits for its *turn* on it, in the order of arrival.
+//! That costs a message, but is cheaper than a conflict that aborts one of the two.
+//!
 //! Shape: two generations of hashes, of which the older one is dropped each period. So a key stays
 //! busy for one to two periods after its last conflict.
 //! Source: docs/design/transactions.md#turns.
-//! Invariant: this is a hint. A missing key costs a conflict, and a needless one a message.
+//! Invariant: correctness does not depend on this set. A missing key costs a conflict, and a
+//! needless one a message.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,7 +52,7 @@ impl BusyKeys {
 /// With a shorter period, transactions would find out again and again that a key is busy. With a
 /// longer one, they would ask for turns long after a burst.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Most keys of a generation. Further ones are left to wound-wait.
+/// Most keys of a generation. For further ones, conflicts are resolved as they occur.
 const KEYS_COUNT_MAX: usize = 16 << 10;
 
 #[cfg(test)]

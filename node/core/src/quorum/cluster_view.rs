@@ -1,4 +1,13 @@
 //! What the coordinator knows about its node and the cluster.
+//!
+//! The node lends it to the coordinator with each call, read-only. Its terms:
+//!
+//! - A *layout* assigns partitions to nodes. While data moves, several layouts are *active*, and
+//!   the newest one is the *target*. The *owners* of a partition are its primaries in any of them.
+//! - The *view* is all that decides where requests go and which replicas count. Each request
+//!   carries a hash of it, so that two nodes notice when they disagree.
+//! - A node is *catching up* after it has lost its data, until it has copied that back from others.
+//! - The *horizon* is the last day whose tombstones replicas may purge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,9 +43,10 @@ pub struct ClusterView<'a> {
     /// The largest difference between the clocks of nodes, if it is large and no majority decides
     /// which one is right.
     pub clock_dispute_ms: Option<u64>,
-    /// How far the time in use is ahead of the trusted time, or behind it if negative; `None`
-    /// unless that is very far.
+    /// How far the clocks have jumped from the last time that the cluster knows, backwards if
+    /// negative; `None` unless that is very far.
     pub clock_step_ms: Option<i64>,
+    /// The days of tombstone GC, with the horizon.
     pub calendar: Calendar,
     /// This node's id.
     pub me: NodeId,
@@ -61,7 +71,8 @@ pub struct ClusterView<'a> {
     /// names. These nodes are catching up: they do not vote, they are asked last to validate or
     /// bind a write, and acks of their earlier stores do not count.
     pub replaced: &'a BTreeMap<NodeId, StoreGeneration>,
-    /// See `Losses::partial`.
+    /// Stores that have pulled all that the other replicas had left, which may not be all that was
+    /// acknowledged. They no longer count as catching up.
     pub partial: &'a BTreeSet<Actor>,
     /// All keyspaces of the cluster.
     pub keyspaces: &'a BTreeMap<KeyspaceId, KeyspaceInfo>,
@@ -71,6 +82,7 @@ pub struct ClusterView<'a> {
     pub quotas: &'a Quotas,
     /// Keys that seal and verify contexts.
     pub context_keys: &'a ContextKeys,
+    /// The key of the hashes by which replicas compare objects.
     pub digest_key: &'a DigestKey,
 }
 
@@ -99,6 +111,7 @@ impl ClusterView<'_> {
         self.dropped.contains(&id)
     }
 
+    /// Returns whether a node can be reached, and is not catching up.
     pub(crate) fn is_readable(&self, node: NodeId) -> bool {
         self.alive.contains(&node) && !self.is_catching_up(node)
     }
@@ -137,7 +150,8 @@ impl ClusterView<'_> {
         }
     }
 
-    /// Returns whether a compound index, or one with sums, covers a key.
+    /// Returns whether a key is covered by an index of several fields, or of sums. Such an index
+    /// needs a read after each write; see `write::read_after`.
     pub(crate) fn indexes_merged_values(&self, place: &Place) -> bool {
         let covers = |index: &Index| {
             index.stage != IndexStage::Plain && index.spec.covers(&place.collection)
@@ -156,7 +170,8 @@ impl ClusterView<'_> {
         counted.map(|(_, distance)| *distance).max().unwrap_or(Distance::NEAR)
     }
 
-    /// Returns the round trip to a node in another region, rounded up; zero within this region.
+    /// Returns the time to allow for a round trip to a node in another region, with a margin of a
+    /// quarter; zero within this region.
     pub(crate) fn crossing(&self, node: NodeId) -> Duration {
         let distance = self.far.get(&node).filter(|_| self.rings.region_of(node) != self.region);
         distance.map_or(Duration::ZERO, |distance| distance.round_trip() * 5 / 4)
@@ -167,7 +182,7 @@ impl ClusterView<'_> {
         self.now.instant + nodes.map(|node| self.crossing(node)).max().unwrap_or_default()
     }
 
-    /// Moves the proposers in the area's first region to the front.
+    /// Moves the proposers in the keyspace's first region to the front.
     pub(crate) fn prefer_first_region(&self, partition: Partition, proposers: &mut [NodeId]) {
         let mut regions = self.rings.target().regions(partition.class);
         if let (Some(first), Some(_)) = (regions.next(), regions.next()) {
@@ -183,6 +198,7 @@ impl ClusterView<'_> {
     pub(crate) fn sort_by_preference(&self, replicas: &mut [NodeId]) {
         let is_replica = replicas.contains(&self.me);
         let after_me = |node: &NodeId| if is_replica { node.0.wrapping_sub(self.me.0) } else { 0 };
+        // In a healthy cluster in one zone, only the last criterion differs.
         if self.replaced.is_empty()
             && self.suspects.is_empty()
             && self.slow.is_empty()

@@ -42,11 +42,12 @@ pub struct OutgoingRequest<T> {
     pub partition: Option<Partition>,
     /// The client that the request is made for.
     pub tenant: Option<Tenant>,
-    /// As in `PeerCall`.
+    /// Whether the replica may serve the request before its data directory is confirmed.
     pub is_relaxed: bool,
-    /// As in `PeerCall`. Flow control sets it.
+    /// Whether the request must stay behind an earlier large write to its key. Flow control sets
+    /// it.
     pub follows_bulk: bool,
-    /// The horizon at which the replica request was made.
+    /// The last day whose tombstones could be purged when the request was made.
     pub horizon: Day,
     /// The client request that causes the replica request.
     pub caller: T,
@@ -81,8 +82,8 @@ impl OutgoingRequest<()> {
     }
 }
 
-/// `by` must deliver the changes of a partition since `lsn` to `target`. See
-/// docs/design/repair.md#hinted-handoff.
+/// The note that a primary may have missed a write: `by` must deliver the changes of a partition
+/// since `lsn` to `target`. See docs/design/repair.md#hinted-handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingHandoff {
     /// The primary that missed a write.

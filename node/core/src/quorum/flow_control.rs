@@ -1,11 +1,16 @@
 //! Flow control between nodes: one byte window for each link, which bounds the memory that its
 //! messages take.
 //!
-//! Shape: a write counts with its bytes, and a read with those of its largest response, until its
-//! response arrives. A read of an object names these bytes; if the object is larger, the replica
-//! reports its size, and the read is repeated. A replica can hold the requests of a costly tenant
-//! for seconds, so no tenant may fill the window: a subject and its credential together hold at
-//! most as much as is still free. Further requests wait here.
+//! A write counts with its bytes, and a read with those of its largest response, until its response
+//! arrives. A read of an object names these bytes; if the object is larger, the replica reports its
+//! size, and the read is repeated. Requests that do not fit into the window wait here.
+//!
+//! A replica can hold the requests of a costly client for seconds, so no client may fill the
+//! window. A client is a *tenant*: a *credential*, such as an application's token, and a *subject*,
+//! such as one of its users. What a subject holds and what its credential holds may together be at
+//! most what is still free. So a lone tenant gets a third of the window, and a newcomer always
+//! finds room.
+//!
 //! Source: dynamic thresholds (Choudhury and Hahne, 1998); docs/design/admission.md#links. Units:
 //! bytes.
 //! Invariants: each credential may have one request of each class in flight, whatever its size. A
@@ -35,14 +40,15 @@ pub(crate) struct Flow<T> {
     windows: SortedMap<NodeId, PeerWindow>,
     /// Requests that count and have no response yet, each with the time until which it counts.
     open: BTreeMap<RequestId, (WindowClaim, Instant)>,
+    /// Requests that wait for room in their window.
     waiting: BTreeMap<RequestId, (WindowClaim, OutgoingRequest<T>)>,
     /// The bytes of the deltas and operations in `waiting`.
     delta_bytes: usize,
-    /// The last write to each key that took the bulk stream. Entries of ended requests are removed
-    /// now and then.
+    /// The last write to each key that was sent on the link's stream for large messages. Entries of
+    /// ended requests are removed now and then.
     bulk_writes: BTreeMap<(NodeId, Place), RequestId>,
     /// When to look for expired requests; `None` if none waits.
-    look_at: Option<Instant>,
+    sweep_at: Option<Instant>,
     meter: Meter,
 }
 
@@ -75,7 +81,7 @@ struct WindowClaim {
 impl<T> Flow<T> {
     pub(crate) fn new(meter: Meter) -> Self {
         let (windows, open, waiting, bulk_writes) = Default::default();
-        Self { windows, open, waiting, delta_bytes: 0, bulk_writes, look_at: None, meter }
+        Self { windows, open, waiting, delta_bytes: 0, bulk_writes, sweep_at: None, meter }
     }
 
     /// Sends a request now, or as soon as the window has capacity for it.
@@ -109,7 +115,7 @@ impl<T> Flow<T> {
         self.meter.delayed(claim.tenant, Resource::Links);
         self.delta_bytes += delta_bytes(&request);
         self.waiting.insert(request.request_id, (claim, request));
-        self.look_at.get_or_insert(now + SWEEP_EVERY);
+        self.sweep_at.get_or_insert(now + SWEEP_EVERY);
     }
 
     /// Notes the last response to a request, and sends requests that have capacity now.
@@ -121,7 +127,7 @@ impl<T> Flow<T> {
     ) {
         if let Some((claim, _)) = self.open.remove(&request_id) {
             claim.release(&mut self.windows);
-            if self.look_at.is_some() {
+            if self.sweep_at.is_some() {
                 self.advance(now, claim.to, out);
             }
         }
@@ -135,7 +141,8 @@ impl<T> Flow<T> {
             .is_some()
     }
 
-    /// Returns whether a request is a read repair that would add to too many waiting deltas.
+    /// Returns whether a request is a read repair that is dropped, because too many deltas wait
+    /// already. Anti-entropy makes up for it.
     pub(crate) fn sheds(&self, request: &OutgoingRequest<T>) -> bool {
         let ReplicaRequest::Apply { delta, cause: ApplyCause::ReadRepair, .. } = &request.request
         else {
@@ -147,8 +154,8 @@ impl<T> Flow<T> {
             && (delta.len() > SMALL_BYTES as usize || queues.any(|queue| queue.size_of(tenant) > 0))
     }
 
-    /// Returns whether so many deltas wait that no more may do so without a client that waits for
-    /// them. No budget counts those.
+    /// Returns whether too many deltas wait. Further ones may then wait only while a client waits
+    /// for them, because no client's memory counts the others.
     pub(crate) const fn is_backed_up(&self) -> bool {
         self.delta_bytes > SHARE_BYTES
     }
@@ -161,12 +168,12 @@ impl<T> Flow<T> {
     }
 
     pub(crate) const fn next_deadline(&self) -> Option<Instant> {
-        self.look_at
+        self.sweep_at
     }
 
     /// Releases requests that are past their deadline, and sends those that have capacity now.
     pub(crate) fn tick(&mut self, now: Instant, out: &mut VecDeque<OutgoingRequest<T>>) {
-        if self.look_at.is_none_or(|at| at > now) {
+        if self.sweep_at.is_none_or(|at| at > now) {
             return;
         }
         for (_, (claim, _)) in self.open.extract_if(.., |_, (_, until)| *until < now) {
@@ -180,11 +187,11 @@ impl<T> Flow<T> {
         for to in Vec::from_iter(self.windows.keys().copied()) {
             self.advance(now, to, out);
         }
-        self.look_at = (!self.waiting.is_empty()).then_some(now + SWEEP_EVERY);
+        self.sweep_at = (!self.waiting.is_empty()).then_some(now + SWEEP_EVERY);
     }
 
-    /// Returns the class of a request. A write takes the class and the stream of an open bulk write
-    /// to its key, which it would otherwise pass.
+    /// Returns the class of a request. A small write takes the class and the stream of an open
+    /// large write to the same key, which it would otherwise overtake.
     fn classify(&mut self, request: &mut OutgoingRequest<T>, bytes: usize) -> TrafficClass {
         let unless_large =
             |class| if bytes > MEDIUM_BYTES as usize { TrafficClass::Large } else { class };
@@ -213,6 +220,7 @@ impl<T> Flow<T> {
         unless_large(earlier.map_or(TrafficClass::Writes, |claim| claim.class))
     }
 
+    /// Sends the waiting requests to `to` that fit now, in the fair order of their tenants.
     fn advance(&mut self, now: Instant, to: NodeId, out: &mut VecDeque<OutgoingRequest<T>>) {
         let Some(PeerWindow { in_flight, queues }) = self.windows.get_mut(&to) else { return };
         for queue in queues {
@@ -257,8 +265,10 @@ impl<T> Flow<T> {
 }
 
 impl WindowClaim {
+    /// Returns whether the request may be sent now.
     fn fits(&self, in_flight: &[Shares; 3]) -> bool {
         let total: usize = in_flight.iter().map(Shares::total).sum();
+        // While the window is this empty, even a lone tenant is within its share.
         if total + self.bytes <= SHARE_BYTES {
             return true;
         }
@@ -279,6 +289,8 @@ impl WindowClaim {
         request: &mut OutgoingRequest<T>,
     ) -> (Self, Instant) {
         in_flight[self.class as usize].add(self.tenant, self.bytes);
+        // A replica drops a late request in silence, and its room would then stay taken. So a read
+        // gets the time to respond even after its client's deadline.
         let until = request.deadline.max(now + RESPONSE_WITHIN);
         if until > request.deadline && request.request.written_bytes().is_none() {
             request.deadline = until;
@@ -315,7 +327,8 @@ fn weight(request: &ReplicaRequest) -> usize {
         ReplicaRequest::Scan(scan) => scan.bytes_max as usize + request.query_bytes(),
         ReplicaRequest::Batch { lists, .. } => lists.iter().map(ListRequest::bytes_max).sum(),
         ReplicaRequest::ChangedKeys(request) => usize::from(request.reads_keys()) * FEED_KEYS_BYTES,
-        // Wild rows are rare. The replica's link queue charges and limits them.
+        // This leaves out the keys of rows with too many values to be indexed. They are rare, and
+        // the replica's link queue charges and limits them.
         ReplicaRequest::Lookup(lookup) => lookup.entries_bytes_max() + lookup.query_bytes(),
         ReplicaRequest::Watch(WatchRequest::Show { bytes_max, .. })
         | ReplicaRequest::Get { bytes_max, .. } => {

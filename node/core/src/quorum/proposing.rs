@@ -1,11 +1,14 @@
 //! Passes a read or write of a consistent keyspace to the key's proposer, and its response to the
 //! client.
 //!
-//! Shape: the proposer is the first replica that can be reached and is not slow. If it is lost or
-//! silent, the next one is asked as well, and the first response counts. The idempotency key of a
-//! write makes that safe.
-//! Source: docs/design/conditional-writes.md#proposers.
+//! Such a keyspace does not merge: Paxos decides each write. The *proposer* is the replica that
+//! runs the rounds (`paxos`). Any replica could, but two at once slow each other down, so all
+//! coordinators prefer the same one: the first that can be reached and is not slow. If it is lost
+//! or silent, the next one is asked as well, and the first response counts. That is safe because
+//! each write has an idempotency key, by which it is applied only once.
+//!
 //! Invariant: once a proposer may have applied a write, the response is its outcome or `unknown`.
+//! Source: docs/design/conditional-writes.md#proposers.
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
@@ -43,7 +46,8 @@ pub(crate) struct Proposing {
     waits: bool,
 }
 
-/// A request that has met an intent.
+/// A request that has met an *intent*: a write that an unfinished transaction has prepared at the
+/// key. `task::settling` finds out what has become of that transaction.
 #[derive(Debug)]
 pub(crate) struct BlockedRequest {
     pub(crate) proposal: Proposal,
@@ -84,10 +88,14 @@ impl Proposing {
         let newest_count = cluster.rings.target().preference(partition).primaries.len();
         order_proposers(&proposal.place, &mut candidates[..newest_count]);
         cluster.prefer_first_region(partition, &mut candidates[..newest_count]);
+        // A node that has lost its disk has forgotten its promises, and does not vote until it has
+        // caught up.
         let has_memory = |node: &NodeId| {
             !cluster.replaced.contains_key(node) || Rule::VotesNeedMemory.is_broken()
         };
         candidates.retain(|node| cluster.alive.contains(node) && has_memory(node));
+        // If the client has passed over the key's first replica, this node's own proposer comes
+        // first.
         candidates.sort_by_key(|node| {
             let is_failover_here = proposal.is_failover && *node == cluster.me;
             (cluster.suspects.contains(node), cluster.slow.contains(node), !is_failover_here)
@@ -113,8 +121,8 @@ impl Proposing {
         })
     }
 
-    /// Creates the read for an ordinary `Get`. Its response includes every context that a client
-    /// can have.
+    /// Creates the read for an ordinary `Get`. It ignores `min_ctx`, because a Paxos read shows all
+    /// that any client can have seen.
     pub(crate) fn of_get(cluster: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
         validate::no_replies(get.r)?;
         Self::new(cluster, Proposal { place: get.place, write: None, is_failover: false })
@@ -189,6 +197,7 @@ impl Proposing {
         self.send_to_next(cx)
     }
 
+    /// Asks the next replica, because `node` will not respond. It may have applied the write.
     pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         self.may_be_applied = true;
@@ -237,6 +246,7 @@ impl Proposing {
         self.responded
     }
 
+    /// Returns the error `Unknown` if a proposer may have applied the write, or still can.
     fn unknown(&self) -> Option<RequestError> {
         let may_be_applied = self.is_write() && (self.may_be_applied || !self.waiting.is_empty());
         may_be_applied.then_some(RequestError::Unknown { acked: 0, needed: self.needed })
@@ -260,8 +270,9 @@ impl Proposing {
     }
 }
 
-/// Returns whether the intent at `place` must be applied or dropped; `None` while its attempt is
-/// pending. The record must have been read after the intent.
+/// Returns whether the intent at `place` must be applied (`true`) or dropped, according to its
+/// transaction's record; `None` while that attempt is pending. The record must have been read after
+/// the intent, because an older one would not know the intent's attempt.
 pub(crate) fn verdict(
     intent: &IntentName,
     place: &Place,

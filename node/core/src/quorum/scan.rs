@@ -1,17 +1,31 @@
-//! One page of a scan or a query. A scan is a query without conditions.
+//! One page of a scan or a query. A scan is a query without conditions. Dynamo has neither.
 //!
-//! Shape: `selection` checks the request, and `plan` lists the ways to answer it. Under each plan,
-//! a `walk` merges the sorted `lists` of rows or of index entries, each from the `feeds` of R
-//! replicas. Where the digests of `ranges` are equal, one replica has found the matches. Elsewhere
-//! `copies` decides on a row from what the replicas have shown. If that does not suffice, the key
-//! gets an ordinary read (`reads`). Matching rows are sorted into `results`.
+//! A page is a quorum read of many rows at once: it merges sorted streams from R replicas.
+//!
+//! 1. `selection` checks the request, and `plan` lists the ways to answer it, such as by an index.
+//! 2. A plan has sorted `lists`: the rows of a partition, or the entries of an index. Each list is
+//!    read from R replicas (`feeds`), and the `walk` merges all lists.
+//! 3. Replicas first send digests of `ranges` of rows. Where those are equal, the matches that one
+//!    replica has found are the result. Elsewhere `copies` decides on each row from what the
+//!    replicas have sent.
+//! 4. If that does not suffice, the key gets an ordinary quorum read (`reads`).
+//! 5. Matching rows are sorted into `results`.
+//!
 //! The *frontier* is the position up to which the walk has come and all reads have ended. If the
 //! walk has the order of the query, the page can end there at any time. Otherwise it must reach its
 //! end within the limits of one page.
+//!
+//! A *term* is an indexed value. A row is *wild* if an index cannot list it under its terms,
+//! usually because it has too many. Each lookup names the wild rows, too, and they are all read.
+//!
+//! Invariants:
+//! - Each row of a page is as fresh as a read of its key, but the page is not a snapshot.
+//! - An index only names keys, and a quorum read decides. Each replica indexes its own copy, so an
+//!   entry can be out of date.
+//! - The cursor skips a row only if it is too large, and the page says so.
+//! - A page's cursor lies beyond that of its request.
+//!
 //! Source: docs/design/queries.md.
-//! Invariants: each row of a page is as fresh as a read of its key, but the page is not a snapshot;
-//! the cursor skips a row only if it is too large, and says so; a page's cursor lies beyond that of
-//! its request.
 
 mod copies;
 mod feeds;
@@ -52,7 +66,7 @@ use crate::rules::Rule;
 pub(crate) struct ScanPages {
     selection: Selection,
     /// The plans to try if that of `walk` fails.
-    fallbacks: VecDeque<QueryPlan>,
+    next_plans: VecDeque<QueryPlan>,
     walk: ListWalk,
     reads: Reads,
     results: Results,
@@ -81,7 +95,9 @@ enum Halt {
     End,
     /// The page ends at the frontier.
     Full,
+    /// This plan cannot answer the query within the limits of a page.
     NextPlan,
+    /// A partition lacks its quorum.
     Unavailable,
 }
 
@@ -105,6 +121,7 @@ impl ScanPages {
     ) -> Result<Self, RequestError> {
         let selection = Selection::new(cluster, find, None)?;
         let mut plans = QueryPlan::by_indexes(cluster, &selection, rights);
+        // If the query names its keys, reading those rows is cheaper than any index.
         if selection.named_keys().is_some() && !plans.is_empty() {
             plans.push_front(QueryPlan::by_rows(&selection));
         }
@@ -117,7 +134,7 @@ impl ScanPages {
         Self {
             walk: ListWalk::new(cluster, first),
             selection,
-            fallbacks: plans,
+            next_plans: plans,
             reads: Reads::default(),
             results: Results::default(),
             work: PageWork::default(),
@@ -138,6 +155,7 @@ impl ScanPages {
         id: RequestId,
         response: PeerResponse,
     ) -> Step {
+        // A wild row can belong anywhere in the result, so it is read before the walk goes on.
         for position in self.walk.on_response(cx, &self.selection, id, response) {
             if self.selection.selects(&position) && self.reads.is_new(&position) {
                 self.reads.push(Candidate {
@@ -168,7 +186,8 @@ impl ScanPages {
         if self.is_finished() {
             return Step::Pending;
         }
-        // Only a sort among deleted rows gets this far, and an index would not list them.
+        // A walk gets this far only if it must sort its rows and most of them are deleted. An index
+        // would not list those, so the error asks for one.
         let is_long = self.walk.taken_count() > EXAMINED_ROWS_MAX;
         let error = if is_long {
             self.selection.needs_index(cx.cluster, self.obstacle)
@@ -178,7 +197,8 @@ impl ScanPages {
         self.fail(cx, error)
     }
 
-    /// Returns the next key to read, with the number under which `on_read` takes its result.
+    /// Returns the next key to read, with the number under which `on_read` takes its result. A
+    /// client that `is_busy` with many other requests gets one read at a time.
     pub(crate) fn begin_read(&mut self, is_busy: bool, bytes_max: usize) -> Option<(usize, Get)> {
         if self.is_finished() || self.walk.is_probing() {
             return None;
@@ -198,11 +218,13 @@ impl ScanPages {
         ))
     }
 
-    /// Returns whether this is a backup of a consistent keyspace.
+    /// Returns whether its reads wait for unfinished transactions, as the backup of a consistent
+    /// keyspace must.
     pub(crate) fn awaits_intents(&self) -> bool {
         self.selection.pinned.is_some() && self.selection.has_votes()
     }
 
+    /// Takes the result of a read that `begin_read` has asked for.
     pub(crate) fn on_read(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -211,6 +233,7 @@ impl ScanPages {
     ) -> Step {
         match self.reads.end(number, result) {
             _ if self.is_finished() => return Step::Pending,
+            // The row is too large for any page.
             Ok(Some((candidate, None))) => {
                 self.work.rows_count += 1;
                 self.work.read_bytes += PAGE_OBJECT_BYTES_MAX as usize;
@@ -254,6 +277,7 @@ impl ScanPages {
             return Step::Pending;
         }
         let now = cx.cluster.now.instant;
+        // After three quarters of its time, a page that has made progress stops waiting.
         let ends_at = *self.ends_at.get_or_insert(now + cx.deadline.since(now) / 4 * 3);
         let (state, wake) = match self.run(cx, ends_at <= now) {
             Halt::Wait => (
@@ -273,9 +297,11 @@ impl ScanPages {
         Step::Pending
     }
 
+    /// Takes rows from the walk until something halts it. `is_late` says that the page should
+    /// rather end than wait.
     fn run(&mut self, cx: &mut OpContext<'_>, is_late: bool) -> Halt {
-        // Since it made the plan, the coordinator may have learned of an index's first addition, or
-        // of another region.
+        // An index of sums can miss rows if several regions are read. Since it made the plan, the
+        // coordinator may have learned that an index has sums, or that there is another region.
         if self
             .walk
             .plan
@@ -339,6 +365,7 @@ impl ScanPages {
             {
                 Some(Halt::Wait)
             }
+            // The work is spent, and there is no position at which the page could end.
             None => Some(Halt::NextPlan),
         }
     }
@@ -451,7 +478,9 @@ impl ScanPages {
 
     /// Begins the page again with the next plan.
     fn next_plan(&mut self, cx: &mut OpContext<'_>) -> Step {
-        // Nothing else stops the walk of an index in the order of the result.
+        // Remember why this plan has failed, for the error. An index in the order of the result
+        // could end a page anywhere, so only its wild rows can have stopped it. While the index is
+        // being repaired, those are temporary.
         if self.obstacle == IndexObstacle::Missing
             && self.walk.plan.is_ordered
             && self.walk.plan.probe_max.is_none()
@@ -465,7 +494,7 @@ impl ScanPages {
             self.obstacle =
                 if is_repairing { IndexObstacle::Building } else { IndexObstacle::Wild };
         }
-        let Some(plan) = self.fallbacks.pop_front() else {
+        let Some(plan) = self.next_plans.pop_front() else {
             return self.fail(cx, self.selection.needs_index(cx.cluster, self.obstacle));
         };
         self.walk = ListWalk::new(cx.cluster, plan);
@@ -513,8 +542,8 @@ impl ScanPages {
 
 /// Rows or entries that one walk passes. Deleted rows count only if the page can end among them.
 const EXAMINED_ROWS_MAX: usize = 20_000;
-/// Weight of the objects that are decoded in one loop iteration. A small row of nested maps can
-/// weigh a hundred times its bytes.
+/// Weight (memory once decoded) of the objects that are decoded in one loop iteration. A small row
+/// of nested maps can weigh a hundred times its bytes.
 const STEP_WEIGHT_MAX: usize = 4 << 20;
 /// Weight of differing copies after which a page ends. It limits the read repair that one page
 /// causes.

@@ -1,11 +1,16 @@
-//! The replica sets in which an operation needs its quorum.
+//! The regions in which an operation needs its quorum.
 //!
-//! Shape: in each active layout, a coordinator has one *own set*: that of its region, or else the
-//! area's first one. `local` needs only that set, `global` a majority of the sets that includes it,
-//! and `each` all of them.
+//! Each region that stores a keyspace has a *replica set* of N primaries for each key. A cluster
+//! without regions has one set, and this module then gives Dynamo's plain "R or W of N".
+//!
+//! A coordinator has one *own set*: that of its region, or, if its region does not store the
+//! keyspace, that of the keyspace's first region. The *level* of a request says which sets need a
+//! quorum: `local` only the own set, `global` a majority of the sets that includes it, and `each`
+//! all of them. While data moves, that holds in each active layout.
+//!
+//! Invariant: the own set does not depend on which nodes can be reached. Otherwise a read could use
+//! another set than an earlier write of the same region, and miss it.
 //! Source: docs/design/regions.md#levels-and-relays.
-//! Invariant: the own set does not depend on which nodes can be reached, so the quorums of one
-//! region intersect.
 
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::error::RequestError;
@@ -41,8 +46,9 @@ impl Scope {
         }
     }
 
-    /// Returns a keyspace that may be served. A region that is leaving a confined area still takes
-    /// relays.
+    /// Returns the keyspace, if this node may serve it. A keyspace can be *confined* to certain
+    /// regions. One that is being removed from those takes no clients any more, but still relayed
+    /// writes.
     pub(crate) fn keyspace(
         self,
         cluster: ClusterView<'_>,
@@ -69,6 +75,7 @@ impl Scope {
         let is_listed =
             || cluster.rings.iter().any(|ring| ring.sets(partition).any(|set| is_here(&set)));
 
+        // The branches with a `Rule` run only in tests that break that rule on purpose.
         if own.primaries.is_empty() {
             None
         } else if is_here(&own) {
@@ -86,7 +93,8 @@ impl Scope {
         }
     }
 
-    /// Returns the owners in the own sets of all active layouts, those under the target first.
+    /// Returns the primaries in the own sets of all active layouts, those of the newest layout
+    /// first.
     pub(crate) fn own_owners(self, cluster: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
         let mut sets =
             cluster.rings.iter().filter_map(|ring| self.own_set(cluster, ring, partition));
@@ -100,9 +108,8 @@ impl Scope {
     }
 
     /// Returns a tally with the quorums of each active layout, and whether they are *weak*: smaller
-    /// than the keyspace promises. `requested` is the size that the request names, `standard`
-    /// returns the promised one. Another region that has fewer replicas than `requested` needs all
-    /// of them.
+    /// than the keyspace promises. `requested` is the R or W that the request names, and `standard`
+    /// picks the keyspace's own.
     pub(crate) fn quorum(
         self,
         cluster: ClusterView<'_>,
@@ -118,6 +125,7 @@ impl Scope {
         let mut weak = false;
         let mut quorum_of = |set: ReplicaSet<'_>| -> Quorum {
             let promised = standard(set.numbers);
+            // Another region can have fewer replicas than `requested`. It then needs all of them.
             let needed = requested.map_or(promised, |requested| requested.min(set.numbers.n));
             weak |= needed < promised;
             (set.primaries.iter().copied().collect(), needed)
@@ -133,6 +141,7 @@ impl Scope {
                 return Err(RequestError::TooFewNodes { requested, nodes: own.numbers.n });
             }
 
+            // Above `local`, some or all sets need a quorum. The own set needs one at every level.
             if !level.is_local() {
                 let sets = ring.sets(partition);
                 tally.require_some(
@@ -155,8 +164,7 @@ impl Scope {
     }
 }
 
-/// Returns a tally for the own sets. If the area has no members, no replicas are within its
-/// `reach`.
+/// Returns a tally for the own sets. If the keyspace's regions have no nodes, it can never be met.
 pub(crate) fn local_quorum(
     cluster: ClusterView<'_>,
     partition: Partition,

@@ -1,4 +1,8 @@
 //! Counts the memory of responses against the client's share.
+//!
+//! Each request holds a *reservation* of its client's memory, which follows the size of what the
+//! operation holds. A read that does not fit is refused. A write never is, because a replica may
+//! have stored it. To *overdraw* is to exceed the share for one response.
 
 use bytes::Bytes;
 use shoal_protocol::client::{ClientResponse, Row};
@@ -9,9 +13,9 @@ use crate::quorum::op::Op;
 use crate::quorum::step::Step;
 use crate::quorum::{OP_BYTES, overloaded};
 
-/// Counts the bytes of a step's result in `reservation`. If there is no capacity for them, a read
-/// is refused; the second value tells whether this has happened. A read that `is_for_page` may
-/// overdraw like its scan.
+/// Adjusts `reservation` to a step's result. If there is no capacity, the step becomes a refusal;
+/// the second value tells whether this has happened. `is_for_page` says that the operation reads a
+/// row for a scan.
 pub(crate) fn reserve(
     reservation: &mut Reservation,
     op: &Op,
@@ -25,8 +29,8 @@ pub(crate) fn reserve(
         Step::Respond(_) if matches!(op, Op::Scan(_)) => 0,
         Step::Respond(_) => return (step, false),
     };
-    // The scan may have reserved nearly all of its client's share.
-    // A blocking read may overdraw, too, because its refusal would make a stored write `unknown`.
+    // A read for a page may overdraw, because its scan may have reserved nearly all of the client's
+    // share. So may a blocking read, because its refusal would make a stored write `unknown`.
     let may_overdraw = is_for_page || matches!(op, Op::Read(read) if read.is_blocking());
     if may_overdraw && !reservation.overdraw_to(needed) {
         return (overloaded(), true);
@@ -36,7 +40,7 @@ pub(crate) fn reserve(
         // instead.
         Op::Write(_) if needed > reservation.bytes() => reservation.set(needed),
         Op::Write(_) => {}
-        // A watch waits for long, and gives back what its probe has needed.
+        // A watch waits for long, so it gives back what it has needed only at its start.
         Op::Watch(_) if needed <= OP_BYTES && OP_BYTES < reservation.bytes() => {
             reservation.set(OP_BYTES)
         }

@@ -25,7 +25,9 @@ pub(crate) enum Step {
 /// The context of a step: data to use, and effects to collect.
 pub(crate) struct OpContext<'a> {
     pub(crate) cluster: ClusterView<'a>,
+    /// The deadline of the requests to replicas.
     pub(crate) deadline: Instant,
+    /// How long replicas have taken lately.
     pub(crate) hedge: &'a Hedge,
     pub(crate) next_id: &'a mut u64,
     /// Replica requests to send, each with whether its response is passed to the operation. The
@@ -33,6 +35,7 @@ pub(crate) struct OpContext<'a> {
     pub(crate) requests: Vec<(OutgoingRequest<()>, bool)>,
     pub(crate) exchange_metadata: Vec<NodeId>,
     pub(crate) pending_handoffs: Vec<PendingHandoff>,
+    /// When the operation wants to be called again; `None` leaves its timer as it is.
     pub(crate) wake: Option<Instant>,
     /// Counters to add to the coordinator's metrics.
     pub(crate) noted: StepCounters,
@@ -41,7 +44,9 @@ pub(crate) struct OpContext<'a> {
     /// Approximate limit for the objects in one response, in bytes.
     pub(crate) response_bytes_max: usize,
     pub(crate) shared_polls: &'a mut SharedPolls,
+    /// The operation that takes this step.
     pub(crate) op: OpId,
+    /// The client whose share pays for the operation.
     pub(crate) account: &'a Account,
     pub(crate) full_replicas: &'a mut FullReplicas,
     pub(crate) hint_authors: &'a mut HintAuthors,
@@ -53,7 +58,8 @@ impl OpContext<'_> {
         self.push(to, request, true);
     }
 
-    /// Returns the `bytes_max` of a request for an object. This node's own replica needs none.
+    /// Returns the `bytes_max` of a request for an object. This node's own replica gets no limit,
+    /// because its response crosses no link.
     pub(crate) fn limit_for(&self, to: NodeId, bytes: u32) -> Option<u32> {
         (to != self.cluster.me).then_some(bytes)
     }

@@ -1,9 +1,10 @@
 //! Checks a client's request before any replica is asked.
 //!
 //! These checks need no stored data: names, quorum sizes and access rights; that a context was
-//! sealed by this cluster for this key; that a delta belongs to the connection's session and
-//! removes only what its contexts contain; and that its date is plausible. Checks against the
-//! stored object (type and limits) are made by a replica, for `ReplicaRequest::Validate`.
+//! *sealed* by this cluster for this key, with a keyed hash; that a delta belongs to the
+//! connection's session and removes only what its contexts contain; and that its date is plausible.
+//! Without the checks of contexts, a client could delete values that are yet to be written. Checks
+//! against the stored object (type and limits) are made by a replica (`replica::validating`).
 //! Source: docs/design/requests.md#any-node-coordinates.
 
 use shoal_protocol::access::{Action, Permission, Restriction, Right, Rights, WriteRefusal};
@@ -47,15 +48,18 @@ pub(crate) fn residency(info: &KeyspaceInfo, region: &str) -> Result<(), Request
 }
 
 /// Returns whether this is a step of a transaction that carries no value. A node in any region may
-/// send it, because an intent must also be settled after the area of its anchor has changed.
+/// send it: a key that a transaction has locked must be released even if the key with the
+/// transaction's record is confined to other regions.
 pub(crate) fn is_settling_step(proposal: &Proposal) -> bool {
     proposal.step().is_some_and(|step| step.action().is_none())
 }
 
-/// Checks that `rights` allow access to the data that the request names, unless the gate has
-/// `granted` it. A restricted write to a keyspace that merges must still pass its trial
-/// (`Write::restrict`). A restricted patch of a consistent key gets its `parents`, for the proposer
-/// to check.
+/// Checks that `rights` allow access to the data that the request names. `granted` is the
+/// permission that the client's groups give it, if they were looked up (`task::groups`).
+///
+/// A permission can be restricted, for example to some fields. A write to a keyspace that merges
+/// must then still pass its trial (`Write::restrict`). A change of a consistent key is rewritten
+/// here, so that its proposer checks the restriction.
 pub(crate) fn permit(
     cluster: ClusterView<'_>,
     rights: &Rights,
@@ -80,11 +84,12 @@ pub(crate) fn permit(
     if *rights == Rights::ALL {
         return Ok(Permission::Unrestricted);
     }
-    // The limits protect all keyspaces of a node, so the administrator of one cannot lift them.
+    // A restore skips the limits of objects. These protect all keyspaces of a node, so the
+    // administrator of one keyspace cannot lift them.
     if matches!(&*request, DataRequest::Write(write) if write.is_restore) {
         rights.check_everywhere(Right::Admin)?;
     }
-    // The change of a group names its own caller.
+    // The change of a group says on whose behalf it is made, so a client could name any user.
     if let DataRequest::Propose(Proposal { write: Some(write), .. }) = &*request
         && matches!(write.change, Change::Group(_))
     {
@@ -249,13 +254,17 @@ pub(crate) fn delta(
         let reason = if error != DecodeError::TooMany {
             format!("cannot decode the delta: {error}")
         } else if write.can_fall_back {
-            // A reset names each cell of its counters. A replica can bind one of any size.
+            // The reset of many counters can have that many parts. A replica can bind one of any
+            // size, so tell the client to send the operation without its session.
             return RequestError::Crowded;
         } else {
             "the delta has too many parts; send its operation without a session".into()
         };
         RequestError::BadRequest { reason }
     })?;
+
+    // The delta may add only events of its own session, and remove only what the sealed contexts
+    // prove that the client has read.
     let presented = open_all(cluster, &write.place, &write.contexts)?;
     let wall = cluster.now.wall;
     session_lives(session, cluster.calendar.day_at(wall))?;
@@ -266,6 +275,8 @@ pub(crate) fn delta(
             RequestError::ForgedContext
         }
     })?;
+
+    // A date far in the future would win over all later writes until then.
     if delta.hlc_max().is_implausible(wall) {
         return Err(RequestError::ClockSkew {
             ahead_ms: delta.hlc_max().wall().0.saturating_sub(wall.0),
@@ -282,11 +293,13 @@ pub(crate) fn time_known(
     info: &KeyspaceInfo,
     expires: impl FnOnce() -> Option<bool>,
 ) -> Result<(), RequestError> {
+    // The time is in doubt if the nodes disagree without a majority, or if all clocks have jumped.
     let step_ms = cluster.clock_step_ms.filter(|_| !Rule::LifetimesNeedTrust.is_broken());
     let is_doubtful = cluster.clock_dispute_ms.is_some() || step_ms.is_some();
     let Some(expires) = is_doubtful.then(expires).flatten() else { return Ok(()) };
 
-    // A wrong date is replaced by the next write, but a wrong expiry stays.
+    // A wrong date is replaced by the next write, but a wrong expiry stays. So a jump refuses only
+    // values that expire. A dispute also refuses values whose dates decide between them.
     let expires = expires || info.spec.ttl_s().is_some();
     let dispute = cluster
         .clock_dispute_ms

@@ -1,14 +1,18 @@
 //! Watches a key, a collection or a partition: responds as soon as something has changed since the
 //! client's cursor.
 //!
-//! Shape: the cursor contains a *mark* for every replica, which is a position in its change feed.
-//! All watches of a place follow one poll of the replicas (`shared`), and take their rows from its
+//! A watch is a series of long polls. Each replica has a *change feed*, which lists the keys that
+//! it has changed, and the cursor contains a *mark* for every replica: a position in that feed.
+//!
+//! A thousand clients that watch one collection should not cost a thousand polls of its replicas.
+//! So all watches of a place follow one *shared poll* (`shared`), and take their rows from its
 //! memory (`recent`). A watch that is new to that poll first *probes*: it asks the replicas for its
 //! changes without waiting. If the shared poll has these changes, the watch joins it. Otherwise it
 //! reads them by itself (`poll`), and tries again with its next request.
+//!
+//! Invariant: the marks of a cursor are all that another node needs to continue the watch.
 //! Source: docs/design/requests.md#watches, docs/decisions/0022 and 0081; etcd's synced and
 //! unsynced watchers.
-//! Invariant: the marks of a cursor are all that another node needs to continue the watch.
 
 pub(crate) mod cursor;
 mod key_read;
@@ -43,7 +47,8 @@ pub(crate) struct Watch {
     /// ranges share one poll.
     keys: (Bound<Bytes>, Bound<Bytes>),
     cursor: WatchCursor,
-    /// The `lsns_sum` of the cursor as the client has sent it.
+    /// The sum of the marks in the cursor as the client has sent it, to tell how far they have
+    /// moved.
     lsns_sum: u64,
     /// Its own requests to the replicas; `None` while it follows a shared poll.
     poll: Option<Box<ChangePoll>>,
@@ -64,7 +69,8 @@ impl Watch {
         for key in watch.from.iter().chain(&watch.to) {
             validate::names(&[], key)?;
         }
-        // As in `Watched`, copies let go of the request's buffer.
+        // A watch waits for long, and must not keep the whole buffer in which its request has
+        // arrived.
         let from = watch.from.as_deref().map(Bytes::copy_from_slice);
         let to = watch.to.as_deref().map(Bytes::copy_from_slice);
         let keys = (
@@ -112,6 +118,7 @@ impl Watch {
         if let Some(error) = self.failure.take() {
             return self.respond(Err(*error));
         }
+        // Follow the shared poll if the cursor allows that. Otherwise ask the replicas.
         if self.poll.is_none() {
             if let Some(step) = self.follow(cx) {
                 return step;
@@ -186,11 +193,13 @@ impl Watch {
         self.has_responded
     }
 
+    /// Returns whether this is a round of a shared poll, and not the request of a client.
     pub(crate) fn is_round(&self) -> bool {
         self.poll.as_ref().is_some_and(|poll| poll.kind == PollKind::Round)
     }
 
-    /// The rows of a shared poll are confirmed before its watches get them.
+    /// Returns the keyspace, if Paxos reads must confirm the rows of the response. The rows of a
+    /// shared poll were confirmed before its watches get them.
     pub(crate) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
         (self.watched.has_votes && self.poll.is_some()).then_some(self.watched.place.keyspace)
     }
@@ -218,6 +227,8 @@ impl Watch {
             return Step::Pending;
         };
         let mut step = take(&mut poll, cx);
+        // The probe has ended. Join the shared poll if it goes back far enough, and has read all
+        // that the probe has found. If it is only a little behind, give it a moment.
         if matches!(step, Step::Pending) && poll.is_probed() {
             let now = cx.cluster.now.instant;
             let until = *self.joins_until.get_or_insert(now + transit(cx));
@@ -236,7 +247,7 @@ impl Watch {
                     return self.wait(cx, id, until);
                 }
             }
-            step = poll.go_alone(cx);
+            step = poll.continue_alone(cx);
         }
         self.poll = Some(poll);
         if let Step::Respond(Ok(ClientResponse::Changes(changes))) = &mut step {
@@ -251,10 +262,10 @@ impl Watch {
     fn follow(&mut self, cx: &mut OpContext<'_>) -> Option<Step> {
         let now = cx.cluster.now.instant;
         let id = self.cursor.receipt?.poll;
-        if !self.watched.leads_on(cx.cluster, &self.cursor.marks) {
+        if !self.watched.can_continue_from(cx.cluster, &self.cursor.marks) {
             return None;
         }
-        let recent = cx.shared_polls.visit(now, id, &self.watched, cx.account.tenant())?;
+        let recent = cx.shared_polls.changes_of(now, id, &self.watched, cx.account.tenant())?;
         let (mut rows, horizon) = recent.advance(cx.cluster, &mut self.cursor)?;
         let has_more = self.filter(&mut rows);
         self.cursor.horizon = self.watched.horizon(cx.cluster);
@@ -262,6 +273,8 @@ impl Watch {
         let quiet_at = *self
             .quiet_at
             .get_or_insert_with(|| now + cx.deadline.since(now).saturating_sub(transit(cx)));
+        // Respond with rows, shortly before the deadline, or when the client needs a newer cursor
+        // because the feeds may soon drop its old marks.
         let is_due =
             !rows.is_empty() || quiet_at <= now || has_aged(self.lsns_sum, &self.cursor.marks);
         Some(if is_due {
@@ -309,7 +322,9 @@ fn transit(cx: &OpContext<'_>) -> Duration {
     (cx.deadline.since(cx.cluster.now.instant) / 10).min(TRANSIT)
 }
 
-/// Time after which a response counts as late. Guess: a round trip around the world.
+/// Time after which a response counts as late. Guess: a round trip around the world. With a shorter
+/// time, distant replicas would often be left out; with a longer one, a silent replica would delay
+/// changes for longer.
 const TRANSIT: Duration = Duration::from_millis(250);
 /// Rows from which on more may follow a response: half of the keys in one report of a replica.
 const BACKLOG_ROWS_MIN: usize = 128;

@@ -1,9 +1,11 @@
 //! The coordinator's side of the CPU queue: requests that have not started, and costly steps of
 //! those in flight.
 //!
-//! Shape: a tenant's quantum goes to its operations in flight first, because they hold memory. Each
-//! one that responds lets a request start, so that other nodes work meanwhile. A query that yields
-//! can go on for long, so its steps alternate with the start of requests.
+//! When the processor is busy, clients (*tenants*) take turns, and one turn is a *quantum* of time.
+//! A tenant's quantum goes to its operations in flight first, because they hold memory. Each one
+//! that responds lets a request start, so that other nodes work meanwhile. A long query *yields*
+//! between its steps, and these alternate with the start of requests.
+//!
 //! Invariants: the requests of one tenant start in order. Each waiting item counts in the share of
 //! its tenant. A tick that comes `SWEEP_EVERY` after the deadline of a request leaves that request
 //! in no queue.
@@ -34,16 +36,16 @@ pub(crate) struct PendingCall<T> {
 
 #[derive(Debug)]
 enum PendingStep {
+    /// The response of a replica that is costly to merge.
     Response {
         arrived: Instant,
         request_id: RequestId,
         response: Box<PeerResponse>,
         reservation: Reservation,
     },
-    Wake {
-        op: OpId,
-        bytes: usize,
-    },
+    /// A timer of an operation, which will work on `bytes`.
+    Wake { op: OpId, bytes: usize },
+    /// The start of the tenant's next waiting request.
     Start,
 }
 
@@ -100,7 +102,7 @@ impl<T: Copy> Coordinator<T> {
                 PendingStep::Wake { op, bytes } => self.wake_fairly(cluster, op, bytes, out),
                 PendingStep::Response { arrived, request_id, response, reservation } => {
                     drop(reservation);
-                    // The replica was not slow.
+                    // The time in this queue must not count as the latency of the replica.
                     if let Some(sent) = self.in_flight.get_mut(&request_id) {
                         sent.at = sent.at + cluster.now.instant.since(arrived);
                     }
@@ -109,6 +111,7 @@ impl<T: Copy> Coordinator<T> {
                     }
                 }
             }
+            // A request has completed, so the next one may start before further steps.
             if out[known_count..]
                 .iter()
                 .any(|effect| matches!(effect, Effect::Respond { result: Ok(_), .. }))

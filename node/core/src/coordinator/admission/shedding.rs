@@ -75,8 +75,8 @@ struct Limiter {
     subjects: LimitedSubjects,
 }
 
-/// The subjects with timeouts or refusals, the latest last. `CROWD_COUNT` of them stand for all
-/// subjects of the credential.
+/// The subjects (the users of a credential) with timeouts or refusals, the latest last. Only these
+/// are limited. Once there are `SUBJECTS_COUNT_MAX`, they stand for all subjects.
 #[derive(Debug, Default)]
 struct LimitedSubjects(Vec<u64>);
 
@@ -123,9 +123,12 @@ impl Shedding {
             if matches!(class, RequestClass::Page(_)) { abandoned_count(tenant) } else { 0 };
         let limit = *eighths / 8;
         let count = open.total() + abandoned_count;
-        // Places are given out in runs. The items of an HTTP batch arrive singly, and every batch
-        // would lose some otherwise.
+        // Once the limit is reached, admit nothing until a quarter of the places is free. The items
+        // of an HTTP batch arrive singly, and every batch would lose some if places were given out
+        // one by one.
         *is_full = count >= if *is_full { limit - limit / 4 } else { limit };
+        // A subject with few open requests may exceed the limit, so that busy ones cannot lock it
+        // out.
         let has_few = open.of(tenant).subject + abandoned_count < class.count_min();
         let fits_reserve = has_few && count < limit + RESERVE_SUBJECTS_COUNT * class.count_min();
         if *is_full && !fits_reserve {
@@ -215,6 +218,7 @@ impl Limiter {
     fn on_response(&mut self, now: Instant, permit: Permit) {
         self.subjects.on_response(permit.tenant);
         match &mut self.state {
+            // The responses have made up for all timeouts, so the state expires.
             LimiterState::Observing { timeouts_count: 0 | 1, .. } => self.until = now,
             LimiterState::Observing { timeouts_count, .. } => *timeouts_count -= 1,
             // Slow responses must raise it, too, or requests that are slow without any queue would
@@ -229,17 +233,18 @@ impl Limiter {
 
 impl LimitedSubjects {
     fn covers(&self, tenant: Tenant) -> bool {
-        self.0.len() == CROWD_COUNT || self.0.contains(&tenant.subject)
+        self.0.len() == SUBJECTS_COUNT_MAX || self.0.contains(&tenant.subject)
     }
 
     fn insert(&mut self, tenant: Tenant) {
-        if self.0.len() < CROWD_COUNT {
+        if self.0.len() < SUBJECTS_COUNT_MAX {
             self.0.retain(|subject| *subject != tenant.subject);
             self.0.push(tenant.subject);
         }
     }
 
-    /// While other subjects are served, occasional timeouts do not add up to a crowd.
+    /// Forgets the oldest subject if one without timeouts was served. So occasional timeouts of
+    /// different subjects do not add up to a limit for the whole credential.
     fn on_response(&mut self, tenant: Tenant) {
         if self.0.len() > 1 && !self.covers(tenant) {
             self.0.remove(0);
@@ -309,7 +314,7 @@ impl RequestClass {
     }
 
     /// Returns the lowest limit. Guess: a slow cluster serves so many requests of each node within
-    /// a second.
+    /// a second. A lower one would leave it idle; with a higher one, its queues might never drain.
     const fn count_min(self) -> usize {
         match self {
             Self::Read(_) | Self::Write(_) | Self::Proposal => 16,
@@ -321,19 +326,23 @@ impl RequestClass {
     }
 }
 
-/// A shorter wait is no sign of a queue. Guess: longer than a request takes beside a costly tenant.
+/// A shorter wait is no sign of a queue. Guess. With a shorter time, impatient clients would be
+/// limited on a healthy node; with a longer one, an overload by clients with short deadlines would
+/// go unnoticed.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// The excess of timeouts over responses at which a limit is set. Guess: rare by chance.
+/// The excess of timeouts over responses at which a limit is set. Guess. With fewer, chance could
+/// set a limit; with more, an overload would last longer before one is set.
 const TIMEOUTS_COUNT_MAX: usize = 8;
 /// The least time from the first timeout to a limit. A client that exits gives up all its requests
 /// within less.
 const OBSERVATION_MIN: Duration = Duration::from_millis(500);
-/// How long timeouts are remembered, and how long a limit lasts after its last refusal. Guess:
-/// longer than pauses between retries.
+/// How long timeouts are remembered, and how long a limit lasts after its last refusal. Guess. With
+/// a shorter time, a limit could end in the pause between retries; with a longer one, it would
+/// outlast its overload for longer.
 const STATE_LASTS: Duration = Duration::from_secs(5);
 /// The timeouts of so many subjects limit their whole credential. Fewer ones cannot delay the
 /// others much in a fair queue.
-const CROWD_COUNT: usize = 8;
+const SUBJECTS_COUNT_MAX: usize = 8;
 /// So many subjects can have `count_min` requests beyond the limit, so that a few cannot lock out
 /// the others.
 const RESERVE_SUBJECTS_COUNT: usize = 16;

@@ -17,7 +17,7 @@ use crate::coordinator::OpId;
 pub(crate) struct Waiting {
     queues: BTreeMap<Tenant, (Account, BTreeSet<OpId>)>,
     /// When to check again whether there is memory; `None` if no scan waits.
-    look_at: Option<Instant>,
+    check_at: Option<Instant>,
 }
 
 impl Waiting {
@@ -31,7 +31,7 @@ impl Waiting {
             .entry(account.tenant())
             .or_insert_with(|| (account.clone(), BTreeSet::new()));
         queue.1.insert(op);
-        self.look_at.get_or_insert(now + SWEEP_EVERY);
+        self.check_at.get_or_insert(now + SWEEP_EVERY);
     }
 
     /// Returns the scan that starts next.
@@ -53,11 +53,11 @@ impl Waiting {
     /// Returns when to check again whether there is memory. A timer is needed because clients free
     /// memory by reading their responses, and the coordinator is not told.
     pub(crate) const fn next_deadline(&self) -> Option<Instant> {
-        self.look_at
+        self.check_at
     }
 
     /// Sets the time of the next check.
-    pub(crate) fn looked(&mut self, now: Instant) {
-        self.look_at = (!self.is_empty()).then_some(now + SWEEP_EVERY);
+    pub(crate) fn schedule_check(&mut self, now: Instant) {
+        self.check_at = (!self.is_empty()).then_some(now + SWEEP_EVERY);
     }
 }

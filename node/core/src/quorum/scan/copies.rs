@@ -1,10 +1,12 @@
-//! Decides whether a row belongs to the result, from the copies that replicas have shown or from a
+//! Decides whether a row belongs to the result, from the copies that replicas have sent or from a
 //! read.
 //!
-//! Shape: differing objects are merged, and each replica is sent what it lacks. Summaries decide
-//! only if they are equal. An entry of an index decides nothing.
+//! Differing objects are merged, and each replica is sent what it lacks (read repair). A replica
+//! can also send only a *summary*: the row's digest and size, and whether it has content. Summaries
+//! decide only if they are equal. An entry of an index decides nothing.
+//!
 //! Invariants: conditions are checked on the merged object, or on a copy that a quorum has. In a
-//! consistent keyspace, a read decides unless a majority has voted for that copy.
+//! consistent keyspace, a Paxos read decides unless a majority has voted for that copy.
 
 use bytes::Bytes;
 use shoal_protocol::client::Got;
@@ -43,7 +45,7 @@ pub(super) enum Content {
 }
 
 pub(super) enum Verdict {
-    /// The row has this position in the result. The term has moved there.
+    /// The row matches, and has this position in the result. The position holds its term.
     Match(Position, RowMatch),
     /// The row is deleted or has expired.
     Deleted,
@@ -72,7 +74,7 @@ pub(super) struct PageWork {
 pub(super) struct Examiner<'a, 'b> {
     pub(super) cx: &'a mut OpContext<'b>,
     pub(super) selection: &'a Selection,
-    /// See `QueryPlan::by_key`.
+    /// Whether the result is in the order of keys, and not of a field.
     pub(super) by_key: bool,
     pub(super) work: &'a mut PageWork,
 }
@@ -117,8 +119,8 @@ impl Examiner<'_, '_> {
         self.object(&copies.position, &object, wall)
     }
 
-    /// Examines the newest state that the replicas of a consistent key have shown. Unless all have
-    /// the same, it may never be decided.
+    /// Examines the newest state that the replicas of a consistent key have sent. Unless all have
+    /// the same, Paxos may never decide on that state, so a read must tell.
     fn votes(&mut self, position: &Position, object: Bytes, is_same: bool) -> Verdict {
         let filter = row_filter(self.selection, self.cx.cluster.now.wall);
         let is_pinned = self.selection.pinned.is_some();
@@ -181,7 +183,9 @@ impl Examiner<'_, '_> {
         }
     }
 
-    /// Finds the own position of a matching row.
+    /// Finds the position of a matching row in the result. An index may have named it elsewhere,
+    /// under an old value or another element of an array. A row that belongs to an earlier page is
+    /// filtered out.
     fn locate(&self, named_at: &Position, mut found: RowMatch) -> Verdict {
         let mut position = named_at.clone();
         let term = std::mem::take(&mut found.term);
@@ -272,5 +276,6 @@ impl PageWork {
 
 /// Bytes that one page examines, in full pages.
 pub(super) const EXAMINED_PAGES_MAX: usize = 2;
-/// Weight that one page decodes. Guess: only crafted rows reach it before the limit on bytes.
+/// Weight that one page decodes. Guess: only crafted rows reach it before the limit on bytes. With
+/// less, ordinary pages would end early; with more, one page could take more processor time.
 const PAGE_WEIGHT_MAX: usize = 64 * STEP_WEIGHT_MAX;

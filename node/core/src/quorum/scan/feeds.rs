@@ -1,10 +1,11 @@
 //! The feeds of one list: what a read quorum of its replicas has sent, merged position by position.
 //!
-//! Shape: each replica that is read has a `Feed`. If a replica is slow, one more is read, and the
-//! list goes on with those that respond first. Feeds of rows bring the digests of `ranges` first,
-//! and the rows only where these differ.
-//! Invariant: a list has a head only when a quorum of feeds has shown its next row or its end.
-//! Otherwise a feed could still bring an earlier one.
+//! Each replica that is read has a `Feed`. If a replica is slow, one more is read, and the list
+//! goes on with those that respond first. Feeds of rows bring the digests of `ranges` first, and
+//! the rows only for a *gap*, a range whose digests differ.
+//!
+//! Invariant: the next position of a list, its *head*, is known only when a quorum of feeds has
+//! shown its next row or its end. Otherwise a feed could still bring an earlier one.
 
 use std::collections::VecDeque;
 
@@ -127,7 +128,7 @@ impl Feeds {
     }
 
     /// Adds feeds until they are a quorum. Returns false if too few replicas are left.
-    pub(super) fn recruit(&mut self, cluster: ClusterView<'_>) -> bool {
+    pub(super) fn fill_quorum(&mut self, cluster: ClusterView<'_>) -> bool {
         self.feeds.retain(|node, feed| feed.is_ready() || cluster.alive.contains(node));
         while self.is_short(|_| true) {
             if !self.add_feed(cluster, |_| true) {
@@ -188,11 +189,12 @@ impl Feeds {
         bytes
     }
 
-    /// Compares the digests that a quorum has sent, or leaves a gap that it has passed. Returns
-    /// whether the head is known.
+    /// Tries to find the head: compares the digests that a quorum has sent, or moves on from a gap
+    /// whose rows were all taken. Returns whether the head is known.
     pub(super) fn settle(&mut self, selection: &Selection) -> bool {
         if !self.comparison.has_ended && self.has_quorum() {
             if let Some(gap) = self.comparison.gap() {
+                // The next row is still within the gap.
                 if gap
                     .last
                     .as_ref()
@@ -288,6 +290,7 @@ impl Feeds {
         })
     }
 
+    /// Returns whether the feeds that satisfy `counts` are fewer than a quorum.
     pub(super) fn is_short(&self, counts: fn(&Feed) -> bool) -> bool {
         let (count, needed) = self.reach(counts);
         count < needed

@@ -1,10 +1,12 @@
 //! The lists of a plan, and the requests for them.
 //!
-//! Shape: the rows of each partition are a list, and so is each row that a query names. An index
-//! has one list for all partitions with the same replicas. Source:
-//! docs/design/queries.md#across-a-keyspace.
-//! Invariant: the partitions of a list have the same replicas in each active layout, so its quorum
-//! is one of each.
+//! A *list* is a sorted sequence that the walk reads from a quorum. The rows of each partition are
+//! a list, and so is each row that a query names. An index has one list for all partitions with the
+//! same replicas, which saves requests.
+//!
+//! Invariant: the partitions of a list have the same replicas in each active layout, so a quorum of
+//! the list is a quorum of each partition.
+//! Source: docs/design/queries.md#across-a-keyspace.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +35,7 @@ pub(super) struct List {
     source: usize,
 }
 
-/// What one response of a replica is to have.
+/// How much one response of a replica may contain, and in which form.
 #[derive(Clone, Debug)]
 pub(super) struct Portion {
     pub(super) rows_max: u32,
@@ -185,6 +187,8 @@ fn bounds(selection: &Selection, range: &TermRange) -> (IndexEntry, IndexEntry) 
         collection: collection.clone(),
         key: key.clone(),
     };
+    // Find the first key beyond the prefix: that for `ab` is `ac`. Bytes of 0xff at the end are
+    // dropped first.
     let raised = scan.prefix.iter().rposition(|byte| *byte < u8::MAX);
     let prefix_end =
         raised.map(|at| Bytes::from([&scan.prefix[..at], &[scan.prefix[at] + 1]].concat()));
@@ -204,8 +208,9 @@ fn scan_request(
     let scan = &selection.scan;
     let partitions_count = selection.partitions.len();
     let named = selection.named_keys().map(|(_, keys)| &keys[list.source]);
-    // Most partitions have no row in a short page, so reading its rows afterwards moves fewer
-    // bytes.
+    // Objects above `above_bytes` are only summarized. That is all of them if the page needs no
+    // values. It also pays for a short page over many partitions: most of these have no row in it,
+    // so reading its rows afterwards moves fewer bytes.
     let is_short =
         (scan.limit as usize) < partitions_count / 2 && (!is_local || detail == Detail::Rows);
     let above_bytes = if !selection.query.reads_fields()

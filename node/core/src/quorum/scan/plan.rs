@@ -60,6 +60,8 @@ impl QueryPlan {
         usable.retain(|index| {
             is_usable(selection, rights, index) && !selection.can_miss_rows(cluster, index.id)
         });
+        // Make a plan for each index. The best come first: those in the order of the result, then
+        // those of more fields, then those that look up single values.
         usable.sort_by_key(|index| index.spec.across);
         let mut plans: Vec<Self> =
             usable.iter().filter_map(|index| Self::by_index(selection, index)).collect();
@@ -68,7 +70,8 @@ impl QueryPlan {
             (!plan.is_ordered, Reverse(plan.paths().len()), !plan.ranges().all(is_one_term))
         });
 
-        // A plan that must sort all its rows is the last resort before `needs_index`.
+        // The `full` plans are those that need no selective index. One that must sort all its rows
+        // is worth trying only if the plan without an index would have to sort, too.
         let probe = |plan: &Self, count| Self { probe_max: Some(count), ..plan.clone() };
         let must_sort = !Self::by_rows(selection).is_ordered;
         let full = |plan: &Self| {
@@ -80,13 +83,14 @@ impl QueryPlan {
         };
         let full: Vec<Self> = plans.iter().filter_map(full).collect();
 
-        // The first of these needs no probe, because it runs if no other index is selective.
+        // Probe the indexes that have a condition, in case one is selective. The first full plan
+        // needs no probe, because it runs if no other index is.
         let others = plans
             .iter()
             .skip(full.len().min(1))
             .filter(|plan| plan.indexes.iter().all(IndexAccess::has_condition));
-        // An index of some of its fields cannot be more selective. It serves only while that one is
-        // being built.
+        // An index of only some fields of the first plan's index cannot be more selective. It is
+        // probed after that plan, and so serves only while that index is being built.
         let first = full.first().map_or(&[][..], Self::paths);
         let is_within = |plan: &Self| {
             first.len() > 1
@@ -99,6 +103,7 @@ impl QueryPlan {
         early.into_iter().chain(full.next()).chain(late).chain(full).collect()
     }
 
+    /// Returns the plan for one index; `None` if it serves neither a condition nor the order.
     fn by_index(selection: &Selection, index: &Index) -> Option<Self> {
         let has_order = selection.query.order_path() == index.spec.paths.last();
         let access = IndexAccess::of(&selection.query, index)
@@ -199,8 +204,9 @@ pub(super) fn is_one_term(range: &TermRange) -> bool {
 }
 
 /// Entries up to which an index counts as selective. Guess: reading their rows takes tens of
-/// milliseconds.
+/// milliseconds. With fewer, more queries would walk the index of their order; with more, each page
+/// could read and sort more rows.
 const SELECTIVE_COUNT_MAX: usize = 1_000;
-/// Most ranges into which `in` on leading fields may divide a lookup. Guess: each costs a search in
-/// every partition.
+/// Most ranges into which `in` on leading fields may divide a lookup. Guess. Each costs a search in
+/// every partition, so more make lookups slower; with fewer, more queries could not use the index.
 const COMBINATIONS_MAX: usize = 100;

@@ -1,10 +1,16 @@
 //! Compares the digests that the replicas of a list have sent for ranges of its rows.
 //!
-//! Shape: one replica has also sent its matches. Where all digests are equal, these are *decided*.
-//! Any other range is a *gap*, which the feeds read row by row. A list that is never compared is
-//! one gap without an end.
-//! Source: docs/design/queries.md#digests-of-ranges.
+//! Sending all rows from R replicas would be costly. Letting one replica filter them would be
+//! wrong: if n1 has `a = 1` and n2 has `b = 1`, only their merge matches both conditions. So each
+//! replica sends a digest for each range of rows, and one of them also sends its matches, as
+//! *runs*: a match with the counts of the rows that were skipped before it.
+//!
+//! Where all digests are equal, there is nothing to merge, and these matches are *decided*. Any
+//! other range is a *gap*, which the feeds read row by row. A list that is never compared is one
+//! gap without an end.
+//!
 //! Invariant: the decided rows come first, then what the feeds read, and then the other ranges.
+//! Source: docs/design/queries.md#digests-of-ranges.
 
 use std::collections::VecDeque;
 
@@ -76,17 +82,22 @@ impl Comparison {
         }
     }
 
+    /// Appends each range of the replica with the matches, as decided or as a gap.
     fn add_ranges(&mut self, selection: &Selection, mut responses: Vec<Vec<RangeSummary>>) {
         let position =
             |(collection, key): (Bytes, Bytes)| selection.position(Bytes::new(), collection, key);
-        let reach =
+        let shortest_end =
             responses.iter().filter_map(|ranges| ranges.last()?.last.clone()).map(position).min();
         let Some(at) = responses
             .iter()
             .position(|ranges| ranges.first().is_some_and(|range| range.runs.is_some()))
         else {
             // The replica that was to find the matches is slow, or has failed.
-            self.ranges.push_back(ComparedRange { last: reach, rows_max: usize::MAX, runs: None });
+            self.ranges.push_back(ComparedRange {
+                last: shortest_end,
+                rows_max: usize::MAX,
+                runs: None,
+            });
             return;
         };
 
@@ -97,7 +108,9 @@ impl Comparison {
             let rows_max = runs.iter().flatten().map(|(_, _, run)| run.rows_count()).sum::<usize>()
                 + SPARE_ROWS_COUNT;
             let is_cut = || {
-                reach.as_ref().is_some_and(|reach| last.as_ref().is_none_or(|last| last >= reach))
+                shortest_end
+                    .as_ref()
+                    .is_some_and(|end| last.as_ref().is_none_or(|last| last >= end))
             };
             if let Some(runs) = runs.filter(|_| is_equal || Rule::RangesAreCompared.is_broken()) {
                 let runs = runs
@@ -108,6 +121,7 @@ impl Comparison {
                 // A response has ended within this range, so its rows may well be equal.
                 break;
             } else if let Some(gap) = self.ranges.back_mut().filter(|range| range.runs.is_none()) {
+                // Adjacent gaps are read as one.
                 gap.last = last;
                 gap.rows_max += rows_max;
             } else {
@@ -116,8 +130,8 @@ impl Comparison {
         }
     }
 
-    /// Notes a row of the gap, in which other replicas can have many more than expected. Returns
-    /// whether it is the last.
+    /// Notes that a row of the gap was taken, and returns whether it was the last. The gap's limit
+    /// of rows grows meanwhile, because other replicas can have many more there than expected.
     pub(super) fn pass_row(&mut self, position: &Position) -> bool {
         self.ranges.front_mut().is_some_and(|gap| {
             gap.rows_max = gap.rows_max.saturating_add(2);
@@ -138,6 +152,7 @@ impl Comparison {
     }
 }
 
-/// Rows that a replica may have in a range beyond those of the one that has checked it. Guess: the
-/// writes in flight.
+/// Rows that are requested for a gap beyond those that the replica with the matches has there.
+/// Guess: the writes in flight. With fewer, a gap would more often take a second round trip; more
+/// are read in vain.
 const SPARE_ROWS_COUNT: usize = 8;

@@ -40,8 +40,9 @@ pub(super) struct Candidate {
     pub(super) before: Option<Position>,
     /// What the walk has counted for the row.
     pub(super) stored_bytes: usize,
+    /// Whether an index has named the row without a position; see the header of `scan`.
     pub(super) is_wild: bool,
-    /// See `Verdict::Read`.
+    /// For a backup, the object that the replicas have sent. The read must not show an older state.
     pub(super) shown: Option<Bytes>,
 }
 
@@ -76,6 +77,7 @@ impl Reads {
         result: Result<ClientResponse, RequestError>,
     ) -> Result<Option<(Candidate, Option<Got>)>, RequestError> {
         let Some(candidate) = self.open.get(&number) else { return Ok(None) };
+        // The client's memory may be full of this page's other reads. Try once more, alone.
         if matches!(result, Err(RequestError::Overloaded { .. })) && self.refused.insert(number) {
             self.queued.insert(number);
             return Ok(None);
@@ -116,6 +118,6 @@ impl Reads {
     }
 }
 
-/// Reads in flight before the size of any object is known. Guess: a usual page takes one round
-/// trip.
+/// Reads in flight before the size of any object is known. Guess. With fewer, a usual page would
+/// take several round trips; with more, large objects could fill the client's memory at once.
 const FIRST_READS_COUNT: usize = 32;

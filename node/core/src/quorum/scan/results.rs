@@ -92,6 +92,8 @@ impl Results {
         selection: &Selection,
         frontier: Option<Position>,
     ) -> Result<Page, RequestError> {
+        // The page ends at its last row if it is full, or at the frontier if that comes first.
+        // Beyond the frontier, an earlier row may still be missing.
         let end = self.end.filter(|_| self.has_more).into_iter().chain(frontier).min();
         let is_within = |position: &Position| end.as_ref().is_none_or(|end| position <= end);
         let query = &selection.query;

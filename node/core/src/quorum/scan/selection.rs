@@ -132,8 +132,9 @@ impl Selection {
         cluster.indexes.get(&self.scan.keyspace).map_or(&[][..], Vec::as_slice)
     }
 
-    /// Returns whether a matching row can lack its entry at all replicas. A sum or a combination of
-    /// fields may exist only in the merge of two regions. Source:
+    /// Returns whether a matching row can lack its entry in an index at all replicas. If one region
+    /// has added 3 to a number and another 4, a read of both shows 7, which neither has indexed.
+    /// The same holds for combinations of fields. Source:
     /// docs/design/regions.md#indexes-of-merged-values.
     pub(super) fn can_miss_rows(&self, cluster: ClusterView<'_>, id: IndexId) -> bool {
         self.spans_regions(cluster)
@@ -144,6 +145,7 @@ impl Selection {
             && !Rule::MergedIndexesServeOneRegion.is_broken()
     }
 
+    /// Decodes a cursor, and checks that it fits this query. Returns the last position before it.
     fn read_cursor(&mut self, cursor: &[u8]) -> Result<Position, RequestError> {
         if cursor.len() > CURSOR_BYTES_MAX {
             return Err(bad("the cursor is too long"));
@@ -181,7 +183,8 @@ impl Selection {
         Ok(self.position(term, collection, if self.scan.reverse { key } else { predecessor(&key) }))
     }
 
-    /// Returns the path of the order field, as a cursor names it.
+    /// Returns the path of the order field, as a cursor names it: with a dot in front if it
+    /// descends.
     fn order_text(&self) -> Option<Bytes> {
         let mark = if self.query.reverse { "." } else { "" };
         self.query.order_path().map(|path| format!("{mark}{path}").into())

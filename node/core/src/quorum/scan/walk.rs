@@ -1,10 +1,14 @@
-//! A k-way merge of the lists of a plan.
+//! A k-way merge of the sorted lists of a plan.
 //!
-//! Shape: all lists are asked at once, each for its share of the page. A list that has given many
-//! rows is asked for more at a time. Whenever the merge must wait, it also refills the lists that
-//! run low, so that they share the round trip. All requests of a round for one node leave as one
-//! batch.
-//! Invariant: a position is passed only when every list has shown its head or its end.
+//! The *head* of a list is its next position. The walk takes the least of all heads, one after the
+//! other, and waits whenever a head is unknown.
+//!
+//! All lists are asked at once, each for its share of the page. A list that has given many rows is
+//! asked for more at a time. Whenever the merge must wait, it also refills the lists that run low,
+//! so that they share the round trip. All requests of a round for one node leave as one batch.
+//!
+//! Invariant: a position is passed only when every list has shown its head or its end. Otherwise a
+//! late list could bring a row that belongs before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,10 +36,11 @@ pub(super) struct ListWalk {
     pub(super) plan: QueryPlan,
     /// Empty until the walk begins, because a scan that waits for memory has reserved none.
     lists: Vec<Feeds>,
-    agenda: Agenda,
+    states: ListStates,
     /// The lists and the replica of each open request.
     requests: BTreeMap<RequestId, (Vec<usize>, NodeId)>,
-    /// The query as in `Detail::Matches`.
+    /// The encoded query, for the replica that finds the matches; empty if it need not test any
+    /// fields.
     query: Bytes,
     progress: Progress,
     /// When to read one more replica of each list that holds up the merge.
@@ -50,7 +55,7 @@ pub(super) struct ListWalk {
 
 /// The indexes of the lists, by what they need.
 #[derive(Debug, Default)]
-struct Agenda {
+struct ListStates {
     /// The heads that are known. One that is no longer the head of its list is skipped.
     heads: BTreeSet<(Position, usize)>,
     /// Lists whose head must be found again.
@@ -84,7 +89,8 @@ struct Progress {
 /// The result of one step of the merge.
 pub(super) enum Next {
     Row(RowCopies),
-    /// Rows that are equal at a quorum, up to `position`. See `RowCopies` for `before`.
+    /// Rows that are equal at a quorum, up to `position`. `before` is the position passed before
+    /// them.
     Run {
         position: Position,
         before: Option<Position>,
@@ -93,7 +99,7 @@ pub(super) enum Next {
     /// Replicas were asked.
     Wait,
     End,
-    /// There are more rows than one page, or the probe, may pass.
+    /// There are more rows than one page may pass, or than a plan that only probes an index.
     TooLong,
     /// A partition has no quorum of replicas that have built the index.
     NotIndexed,
@@ -103,11 +109,11 @@ pub(super) enum Next {
 
 impl ListWalk {
     pub(super) fn new(cluster: ClusterView<'_>, plan: QueryPlan) -> Self {
-        let (lists, agenda, requests, progress) = Default::default();
+        let (lists, states, requests, progress) = Default::default();
         Self {
             plan,
             lists,
-            agenda,
+            states,
             requests,
             query: Bytes::new(),
             progress,
@@ -131,28 +137,28 @@ impl ListWalk {
         // The decided rows of a single list need no merge. `take` marks the list as changed again.
         if let [list] = self.lists.as_slice()
             && let Some((head, _)) = list.comparison.decided.front()
-            && self.agenda.blocked.is_empty()
+            && self.states.blocked.is_empty()
             && !self.is_too_long(cx.response_bytes_max)
         {
             let head = head.clone();
-            self.agenda.changed.clear();
+            self.states.changed.clear();
             return self.take(head, 0);
         }
         if let Some(failure) = self.find_heads(cx.cluster, selection) {
             return failure;
         }
-        if !self.agenda.blocked.is_empty() {
+        if !self.states.blocked.is_empty() {
             self.refill(cx, selection, self.plan.probe_max.map_or(wanted, |count| count + 1));
             return Next::Wait;
         }
         self.hedge_at = None;
 
-        while let Some((head, at)) = self.agenda.heads.pop_first() {
+        while let Some((head, at)) = self.states.heads.pop_first() {
             if self.lists[at].head() != Some(&head) {
                 continue;
             }
             if self.is_too_long(cx.response_bytes_max) {
-                self.agenda.heads.insert((head, at));
+                self.states.heads.insert((head, at));
                 return Next::TooLong;
             }
             return self.take(head, at);
@@ -173,7 +179,8 @@ impl ListWalk {
     fn begin(&mut self, cluster: ClusterView<'_>, selection: &Selection) {
         let lists = self.plan.lists(selection, cluster, self.progress.is_split).into_iter();
         self.lists = lists.map(|list| Feeds::new(cluster, selection, &self.plan, list)).collect();
-        self.agenda = Agenda { changed: (0..self.lists.len()).collect(), ..Agenda::default() };
+        self.states =
+            ListStates { changed: (0..self.lists.len()).collect(), ..ListStates::default() };
         self.requests.clear();
 
         // A backup of a consistent keyspace compares each read with the object that the pinned
@@ -190,12 +197,15 @@ impl ListWalk {
         }
     }
 
-    /// Returns the failure of a list that has no quorum.
+    /// Finds the heads of the lists that have changed, or marks them as blocked. Returns the
+    /// failure of a list that has no quorum.
     fn find_heads(&mut self, cluster: ClusterView<'_>, selection: &Selection) -> Option<Next> {
-        while let Some(at) = self.agenda.changed.pop() {
+        while let Some(at) = self.states.changed.pop() {
             let list = &mut self.lists[at];
             let has_head = list.settle(selection);
-            if !list.comparison.has_ended && !list.recruit(cluster) && !has_head {
+            if !list.comparison.has_ended && !list.fill_quorum(cluster) && !has_head {
+                // A replica refuses a list if it cannot serve one of its partitions. Each partition
+                // may still have a quorum of its own, so start again with a list for each.
                 if list.lacks_partition && !list.list.further.is_empty() {
                     self.progress.is_split = true;
                     self.begin(cluster, selection);
@@ -205,16 +215,18 @@ impl ListWalk {
                 return Some(if list.lacks_index { Next::NotIndexed } else { Next::Unavailable });
             }
             if has_head {
-                self.agenda.blocked.remove(&at);
-                self.agenda.heads.extend(list.head().map(|head| (head.clone(), at)));
+                self.states.blocked.remove(&at);
+                self.states.heads.extend(list.head().map(|head| (head.clone(), at)));
             } else {
-                self.agenda.blocked.insert(at);
+                self.states.blocked.insert(at);
             }
-            self.agenda.drained.insert(at);
+            self.states.drained.insert(at);
         }
         None
     }
 
+    /// Removes the head of the list `at`: a run of rows that the digests have decided, or else one
+    /// row with its copies.
     fn take(&mut self, position: Position, at: usize) -> Next {
         let list = &mut self.lists[at];
         let progress = &mut self.progress;
@@ -235,7 +247,7 @@ impl ListWalk {
         list.taken_bytes += bytes;
         progress.taken_count += count;
         progress.taken_bytes += bytes;
-        self.agenda.changed.push(at);
+        self.states.changed.push(at);
         next
     }
 
@@ -253,9 +265,10 @@ impl ListWalk {
         self.hedge_at.get_or_insert(cx.cluster.now.instant + HEDGE_DELAY);
         let reads_ahead = self.lists.len() > 1;
         let mut by_node: BTreeMap<NodeId, Vec<(usize, ListRequest)>> = BTreeMap::new();
-        for at in std::mem::take(&mut self.agenda.drained) {
+        for at in std::mem::take(&mut self.states.drained) {
             let list = &self.lists[at];
             let comparison = &list.comparison;
+            // Skip a list that still has more than half of its last delivery.
             if comparison.has_ended || comparison.decided.len() > comparison.received_count / 2 {
                 continue;
             }
@@ -332,6 +345,8 @@ impl ListWalk {
         );
     }
 
+    /// Returns what a replica is asked for: rows where digests have differed, and otherwise
+    /// digests. One replica, the *evaluator*, adds its matches to them.
     fn detail(&self, selection: &Selection, list: &Feeds, is_evaluator: bool) -> Detail {
         match list.comparison.gap() {
             Some(_) => Detail::Rows,
@@ -353,6 +368,7 @@ impl ListWalk {
         let rows = 1 + (2 * wanted).div_ceil(self.lists.len()) + 3 * list.taken_count;
         let rows = list.comparison.gap().map_or(rows, |gap| gap.rows_max.min(rows));
         let pool = cx.response_bytes_max as u64 / 2;
+        // One pool of bytes is divided evenly, and a second one by what each list has given.
         let earned = pool * list.taken_bytes as u64 / pool.max(self.progress.taken_bytes as u64);
         let mut bytes = pool / self.lists.len() as u64 + earned;
         if !self.query.is_empty() {
@@ -378,6 +394,8 @@ impl ListWalk {
         response: PeerResponse,
     ) -> Vec<Position> {
         let Some((asked, node)) = self.requests.remove(&id) else { return Vec::new() };
+        // Give each list a response. If the batch was refused as a whole or is too short, the lists
+        // without one count as refused.
         let refusal = if let PeerResponse::Refused(refusal) = &response {
             refusal.clone()
         } else {
@@ -396,7 +414,7 @@ impl ListWalk {
             else {
                 continue;
             };
-            self.agenda.changed.push(at);
+            self.states.changed.push(at);
 
             if let PeerResponse::Entries(page) = &mut response
                 && !(Rule::WildKeysEveryResponse.is_broken() && feed.received_count > 0)
@@ -425,7 +443,7 @@ impl ListWalk {
             self.requests.extract_if(.., |_, (_, to)| *to == node).flat_map(|(_, (asked, _))| asked)
         {
             self.lists[at].feeds.remove(&node);
-            self.agenda.changed.push(at);
+            self.states.changed.push(at);
         }
     }
 
@@ -441,11 +459,11 @@ impl ListWalk {
             }
         }
         if self.hedge_at.take_if(|at| *at <= now).is_some() {
-            for at in &self.agenda.blocked {
+            for at in &self.states.blocked {
                 self.lists[*at].add_feed(cluster, Feed::is_ready);
             }
         }
-        self.agenda.changed.extend(&self.agenda.blocked);
+        self.states.changed.extend(&self.states.blocked);
     }
 
     /// Adds the quorums of newly active layouts. After a new horizon, rows that are not merged yet
@@ -463,7 +481,7 @@ impl ListWalk {
                 list.clear();
             }
         }
-        self.agenda.changed.extend(0..self.lists.len());
+        self.states.changed.extend(0..self.lists.len());
     }
 
     pub(super) fn wakes_at(&self) -> impl Iterator<Item = Instant> {
@@ -522,5 +540,6 @@ const BATCH_BYTES_MAX: usize = 5 << 20;
 const QUERIES_BYTES_MAX: usize = 2 << 20;
 /// Rows requested from a replica at a time.
 const FEED_ROWS_MAX: usize = 2_000;
-/// Time after which a scan reads one more replica. Guess: a busy disk reads a page in less.
+/// Time after which a scan reads one more replica. Guess. With a shorter time, busy disks would get
+/// needless pages to read; with a longer one, a hung replica would stall a page for longer.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);

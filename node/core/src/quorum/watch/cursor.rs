@@ -1,5 +1,8 @@
-//! The cursor of a watch: a mark for each replica, tied to the place that is watched, and perhaps a
-//! receipt.
+//! The cursor of a watch: a mark for each replica, tied to the place that is watched.
+//!
+//! The cursor of a watch that follows a shared poll also has a *receipt*, which names the rounds
+//! whose rows the client has got. Each replica reports a write by itself, so without the receipt a
+//! client could get the same state once for each replica.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -105,7 +108,9 @@ pub(super) fn has_aged(earlier_lsns_sum: u64, marks: &Marks) -> bool {
     lsns_sum(marks).saturating_sub(earlier_lsns_sum) > AGING_LSNS
 }
 
-/// Guess: a tenth of what the feeds of three replicas keep.
+/// Writes at all replicas together after which a watch gets a new cursor. Guess: a tenth of what
+/// the feeds of three replicas keep. With fewer, idle watches would respond more often; with more,
+/// their marks would fall out of the feeds more easily.
 const AGING_LSNS: u64 = 10_000;
 /// Memory of one replica's mark. A client can invent hundreds of replicas.
 pub(super) const MARK_BYTES: usize = 2 * size_of::<(NodeId, ReplicaProgress)>();

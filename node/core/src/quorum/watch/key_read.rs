@@ -91,6 +91,7 @@ impl KeyRead {
                 .extend(object.or_else(|| known.filter(is_same)).map(|object| (digest, object)));
         }
         self.object_bytes = self.object_bytes.max(bytes as usize);
+        // Count each replica whose object is at hand now, be it this one or an earlier one.
         self.missing.insert(from, (digest, bytes));
         for (node, _) in
             self.missing.extract_if(.., |_, (digest, _)| self.objects.contains_key(digest))
@@ -161,6 +162,6 @@ impl KeyRead {
     }
 }
 
-/// Largest object that all replicas send. Guess: a further round trip would cost more than these
-/// copies.
+/// Largest object that all replicas send. Guess. With a smaller limit, more changes would take a
+/// second round trip; with a larger one, more bytes would cross the network once for each replica.
 const SMALL_BYTES: u32 = 4 << 10;

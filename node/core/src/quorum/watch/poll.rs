@@ -1,12 +1,25 @@
 //! One poll of the replicas: finds the changes after given marks, and reads them.
 //!
-//! Shape: all reachable replicas are asked which keys have changed since their marks. When the
-//! first one reports a key, the others get a moment to report theirs. Then the reported keys are
-//! read from all replicas and merged. The result has the objects and the new marks.
-//! Source: docs/design/requests.md#watches, docs/decisions/0022.
+//! All reachable replicas are asked which keys have changed since their marks. When the first one
+//! reports a key, the others get a moment to report theirs. Then the reported keys are read from
+//! all replicas and merged. The result has the objects and the new marks.
+//!
+//! ```text
+//!  Unstarted --> Probing --> Probed --> the watch joins a shared poll
+//!      |            |           |
+//!      |            +-----------+ continue_alone
+//!      |                        v
+//!      +-------------------> Waiting --> CollectingReports --> Reading --> response
+//! ```
+//!
+//! A replica reports a *gap* if it cannot list the changes after a mark, for example because its
+//! feed no longer goes back that far. With too many gaps the cursor is lost, and the client must
+//! list all rows again.
+//!
 //! Invariants: the mark of a replica passes a changed key only after that key was read from that
 //! replica, so the client never misses the last state of a key. A returned object contains every
 //! write that W replicas had acknowledged before.
+//! Source: docs/design/requests.md#watches, docs/decisions/0022.
 
 mod reading;
 
@@ -36,10 +49,10 @@ pub(super) struct ChangePoll {
     pub(super) kind: PollKind,
     /// The marks at the start.
     seen: Marks,
-    /// See `WatchCursor::horizon`.
+    /// The horizon at which the watch was last up to date; see `WatchCursor::horizon`.
     horizon: Day,
     /// How far each replica has reported its changes.
-    told: Marks,
+    reported: Marks,
     /// Replicas that were asked for changes and have not responded.
     waiting: SortedMap<NodeId, ChangesRequest>,
     /// Replicas that have reported all their changes to the probe.
@@ -71,12 +84,13 @@ enum PollStage {
     Unstarted,
     /// The replicas report their changes without waiting for any.
     Probing,
-    /// The watch joins a shared poll now, or calls `go_alone`.
+    /// The watch joins a shared poll now, or calls `continue_alone`.
     Probed,
     /// No replica has reported a change.
     Waiting,
     /// A replica has responded, and the others get a moment to do so.
-    Gathering,
+    CollectingReports,
+    /// The reported keys are being read.
     Reading,
 }
 
@@ -93,7 +107,7 @@ impl ChangePoll {
         Self {
             watched,
             kind,
-            told: seen.clone(),
+            reported: seen.clone(),
             seen,
             horizon,
             waiting,
@@ -119,10 +133,10 @@ impl ChangePoll {
     pub(super) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
         match self.stage {
             PollStage::Unstarted => return self.start(cx),
-            PollStage::Gathering => return self.read(cx),
+            PollStage::CollectingReports => return self.read(cx),
             PollStage::Reading => return self.hedge(cx),
             PollStage::Probing
-                if self.needs(cx.cluster, |node| self.probed.contains(node)).is_ok() =>
+                if self.check_quorum(cx.cluster, |node| self.probed.contains(node)).is_ok() =>
             {
                 self.stage = PollStage::Probed;
             }
@@ -165,13 +179,13 @@ impl ChangePoll {
                     self.reading.queue(position, place.clone());
                     self.changed.entry(place).or_default().insert(from, lsn);
                 }
-                if is_gap || !self.told.contains_key(&from) {
-                    return self.meet(cx, from, through);
+                if is_gap || !self.reported.contains_key(&from) {
+                    return self.on_gap(cx, from, through);
                 }
-                if let Some(seen) = self.told.get_mut(&from) {
+                if let Some(seen) = self.reported.get_mut(&from) {
                     seen.through = through;
                 }
-                self.heard(cx, from, request.is_probe && !has_more)
+                self.on_report(cx, from, request.is_probe && !has_more)
             }
         }
     }
@@ -186,15 +200,15 @@ impl ChangePoll {
                 }
             }
         }
-        self.go_without(cx, node)
+        self.continue_without(cx, node)
     }
 
     /// Responds with the rows read so far. Fails if keys have changed, and none could be read.
     pub(super) fn expired(&mut self, cx: &OpContext<'_>) -> Step {
-        let is_told =
-            |node: &NodeId| self.kind != PollKind::Beginning || self.told.contains_key(node);
+        let has_reported =
+            |node: &NodeId| self.kind != PollKind::Beginning || self.reported.contains_key(node);
         match self
-            .needs(cx.cluster, is_told)
+            .check_quorum(cx.cluster, has_reported)
             .and_then(|()| self.reading.check_progress(cx, self.watched.partition))
         {
             Ok(()) => self.finish(cx),
@@ -204,7 +218,7 @@ impl ChangePoll {
 
     pub(super) fn held_bytes(&self) -> usize {
         size_of::<Self>()
-            + MARK_BYTES * (self.seen.len() + self.told.len())
+            + MARK_BYTES * (self.seen.len() + self.reported.len())
             + self.reading.held_bytes()
     }
 
@@ -214,7 +228,7 @@ impl ChangePoll {
 
     /// Returns the marks that replicas have given the probe. No client can have forged them.
     pub(super) fn present_marks(&self) -> Marks {
-        self.told
+        self.reported
             .iter()
             .filter(|(node, _)| self.probed.contains(node))
             .map(|(node, seen)| (*node, *seen))
@@ -223,7 +237,7 @@ impl ChangePoll {
 
     /// Returns marks that pass none of the changes that the probe has found.
     pub(super) fn read_marks(&self) -> &Marks {
-        if self.changed.is_empty() { &self.told } else { &self.seen }
+        if self.changed.is_empty() { &self.reported } else { &self.seen }
     }
 
     /// Returns whether a poll that has come to `marks` has read every write that was acknowledged
@@ -233,12 +247,12 @@ impl ChangePoll {
             let last = self.changed.values().filter_map(|reporters| reporters.get(node)).max();
             self.probed.contains(node) && last <= marks.get(node).map(|seen| &seen.through.lsn)
         };
-        self.needs(cluster, is_read).is_ok()
+        self.check_quorum(cluster, is_read).is_ok()
     }
 
     /// Ends the probe: reads the changes that it has found, or waits for some.
-    pub(super) fn go_alone(&mut self, cx: &mut OpContext<'_>) -> Step {
-        if self.stage != PollStage::Gathering {
+    pub(super) fn continue_alone(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.stage != PollStage::CollectingReports {
             self.stage = PollStage::Waiting;
         }
         for node in std::mem::take(&mut self.probed) {
@@ -252,10 +266,10 @@ impl ChangePoll {
     /// Asks every replica for its changes.
     fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
         let owners = cx.cluster.readable_replicas(self.watched.partition);
-        if let Err(error) = self.needs(cx.cluster, |node| owners.contains(node)) {
+        if let Err(error) = self.check_quorum(cx.cluster, |node| owners.contains(node)) {
             return Step::Respond(Err(error));
         }
-        if self.kind == PollKind::Own && !self.watched.leads_on(cx.cluster, &self.seen) {
+        if self.kind == PollKind::Own && !self.watched.can_continue_from(cx.cluster, &self.seen) {
             return cursor_is_lost();
         }
         self.first_request = cx.next_request_id();
@@ -276,7 +290,7 @@ impl ChangePoll {
         let wait_ms =
             if is_probe { 0 } else { u32::try_from(wait.as_millis()).unwrap_or(u32::MAX) };
 
-        let after = self.told.get(&node).map(|seen| seen.through);
+        let after = self.reported.get(&node).map(|seen| seen.through);
         let place = self.watched.place.clone();
         let watch_number = id.0;
         let request = match self.watched.whole_partition() {
@@ -290,39 +304,40 @@ impl ChangePoll {
     }
 
     /// Goes on after a report without a gap.
-    fn heard(&mut self, cx: &mut OpContext<'_>, from: NodeId, is_probed: bool) -> Step {
+    fn on_report(&mut self, cx: &mut OpContext<'_>, from: NodeId, is_probed: bool) -> Step {
         if is_probed {
             self.probed.insert(from);
         }
+        // The probe is over for one of two reasons: the replica has more changes than fit into a
+        // report, so the watch is far behind, or the watch has gone on without this response.
         if is_probed != self.is_probing() {
-            // The watch is far behind, or has not waited for this response to its probe.
-            return self.go_alone(cx);
+            return self.continue_alone(cx);
         }
         if self.stage == PollStage::Waiting && self.changed.is_empty() {
             // The replica has ended its wait, and the others alone could miss a change.
-            self.gather(cx, transit(cx));
+            self.collect_reports(cx, transit(cx));
         }
         self.advance(cx)
     }
 
     /// Takes the mark of a replica that had none, or has lost the changes after it.
-    fn meet(&mut self, cx: &mut OpContext<'_>, from: NodeId, through: Mark) -> Step {
+    fn on_gap(&mut self, cx: &mut OpContext<'_>, from: NodeId, through: Mark) -> Step {
         let earlier = self
-            .told
+            .reported
             .insert(from, ReplicaProgress { through, is_whole: self.kind == PollKind::Beginning });
         match self.kind {
             PollKind::Beginning => {}
             PollKind::Round if earlier.is_some() => return cursor_is_lost(),
-            PollKind::Round => self.gather(cx, GATHER),
+            PollKind::Round => self.collect_reports(cx, REPORTS_WITHIN),
             // A change may be missing, because too few replicas are left that were followed without
             // a gap.
-            PollKind::Own if !self.watched.leads_on(cx.cluster, &self.told) => {
+            PollKind::Own if !self.watched.can_continue_from(cx.cluster, &self.reported) => {
                 return cursor_is_lost();
             }
             // A replica is asked again after its first gap only: a damaged feed would report gaps
             // for ever.
             PollKind::Own if earlier.is_some_and(|seen| !seen.is_whole) => {
-                return self.go_alone(cx);
+                return self.continue_alone(cx);
             }
             PollKind::Own => self.ask(cx, from),
         }
@@ -334,7 +349,7 @@ impl ChangePoll {
         if response == PeerResponse::Refused(Refusal::UnknownView) {
             cx.exchange_metadata(from);
         }
-        match (self.go_without(cx, from), response) {
+        match (self.continue_without(cx, from), response) {
             (
                 Step::Respond(Err(_)),
                 PeerResponse::Refused(Refusal::Overloaded { resource, retry_after_ms }),
@@ -345,17 +360,17 @@ impl ChangePoll {
 
     /// Continues without `node`. Fails if the others are too few to report every acknowledged
     /// write.
-    fn go_without(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
+    fn continue_without(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         let counts = |node: &NodeId| {
-            let has_begun = self.kind == PollKind::Beginning && self.told.contains_key(node);
+            let has_begun = self.kind == PollKind::Beginning && self.reported.contains_key(node);
             has_begun || self.waiting.contains_key(node) || self.probed.contains(node)
         };
         let checked = match self.stage {
             PollStage::Unstarted | PollStage::Probed => return Step::Pending,
             PollStage::Reading => return self.reading.lose(cx, self.watched.partition, node),
-            PollStage::Gathering => Ok(()),
-            PollStage::Probing | PollStage::Waiting => self.needs(cx.cluster, counts),
+            PollStage::CollectingReports => Ok(()),
+            PollStage::Probing | PollStage::Waiting => self.check_quorum(cx.cluster, counts),
         };
         checked.map_or_else(|error| Step::Respond(Err(error)), |()| self.advance(cx))
     }
@@ -365,7 +380,7 @@ impl ChangePoll {
         if self.is_probing() {
             if self.waiting.is_empty() {
                 self.stage = PollStage::Probed;
-            } else if self.needs(cx.cluster, |node| self.probed.contains(node)).is_ok() {
+            } else if self.check_quorum(cx.cluster, |node| self.probed.contains(node)).is_ok() {
                 cx.wake_at(cx.cluster.now.instant + transit(cx));
             }
             return Step::Pending;
@@ -373,18 +388,22 @@ impl ChangePoll {
         if self.waiting.is_empty() {
             return self.read(cx);
         }
-        let has_begun = || self.needs(cx.cluster, |node| self.told.contains_key(node)).is_ok();
+        let has_begun =
+            || self.check_quorum(cx.cluster, |node| self.reported.contains_key(node)).is_ok();
         if !self.changed.is_empty() || (self.kind == PollKind::Beginning && has_begun()) {
             // A replica whose report comes too late names the same keys again in the next poll. In
             // a backlog that would repeat every page, so the wait is worth more there.
-            let time = if self.has_backlog { transit(cx) } else { GATHER };
-            self.gather(cx, time);
+            let time = if self.has_backlog { transit(cx) } else { REPORTS_WITHIN };
+            self.collect_reports(cx, time);
         }
         Step::Pending
     }
 
-    fn gather(&mut self, cx: &mut OpContext<'_>, time: Duration) {
-        if std::mem::replace(&mut self.stage, PollStage::Gathering) != PollStage::Gathering {
+    /// Gives the other replicas `time` for their reports, unless that time is running already.
+    fn collect_reports(&mut self, cx: &mut OpContext<'_>, time: Duration) {
+        if std::mem::replace(&mut self.stage, PollStage::CollectingReports)
+            != PollStage::CollectingReports
+        {
             cx.wake_at(cx.cluster.now.instant + time);
         }
     }
@@ -394,7 +413,7 @@ impl ChangePoll {
     }
 
     /// Checks that the replicas that satisfy `counts` are a quorum.
-    fn needs(
+    fn check_quorum(
         &self,
         cluster: ClusterView<'_>,
         counts: impl Fn(&NodeId) -> bool,
@@ -409,6 +428,7 @@ impl ChangePoll {
     }
 }
 
+/// Returns the response that tells the client to start again: it has no cursor.
 fn cursor_is_lost() -> Step {
     Step::Respond(Ok(ClientResponse::Changes(Changes {
         rows: Vec::new(),
@@ -419,5 +439,6 @@ fn cursor_is_lost() -> Step {
 }
 
 /// Time in which further replicas can report the same write before it is read. Guess: the spread of
-/// their syncs.
-const GATHER: Duration = Duration::from_millis(5);
+/// their syncs. With a shorter time, a write would more often be read once for each replica; a
+/// longer one delays changes while a replica is slow.
+const REPORTS_WITHIN: Duration = Duration::from_millis(5);

@@ -43,8 +43,8 @@ struct RoundResult {
 struct RecentRow {
     row: Row,
     horizon: Day,
-    /// The round since which all have read this state. Each replica reports a write, and may cause
-    /// a round of its own.
+    /// The first of the rounds that have read this same state. Each replica reports a write, and
+    /// may cause a round of its own.
     since: u64,
 }
 
@@ -136,6 +136,8 @@ impl RecentChanges {
         let reached = self.first + at as u64;
         let latest = self.first + self.rounds.len() as u64 - 1;
         let receipt = cursor.receipt.as_mut()?;
+        // The receipt covers an unbroken range of rounds. If the marks are not where it ends, it
+        // begins anew.
         if std::mem::replace(&mut receipt.through, latest) != reached {
             receipt.after = reached;
         }
@@ -143,6 +145,7 @@ impl RecentChanges {
         let mut rows = Vec::new();
         let mut horizon = cluster.calendar.horizon;
         for kept in self.rounds.range(at + 1..).flat_map(|round| &round.rows).flatten() {
+            // Leave out a state that was first read in a round whose rows the client has got.
             if kept.since <= receipt.after || reached < kept.since {
                 rows.push(kept.row.clone());
                 horizon = horizon.min(kept.horizon);

@@ -1,11 +1,15 @@
 //! Shared polls: one poll of the replicas for all watches of a place that have the same credential.
 //!
-//! Shape: a shared poll runs one *round* after the other, each an operation of its own. A round
-//! adds its result to `RecentChanges`, and wakes the watches that wait. The poll ends after an
-//! error, or when no watch has used it for `KEPT_FOR`.
-//! Invariants: a poll starts at marks that replicas have just given, and never waits for a watch.
-//! Its work and memory count for a subject of its own as soon as two subjects use it. So no watch
-//! can delay the others, by its cursor, its pace or its load.
+//! A shared poll runs one *round* after the other, each an operation of its own. A round adds its
+//! result to `RecentChanges`, and wakes the watches that wait. The poll ends after an error, or
+//! when no watch has used it for `KEPT_FOR`.
+//!
+//! A credential can have many *subjects*, such as the users of an application, and each has its own
+//! share of the node. As soon as two subjects use a poll, its work and memory count for neither of
+//! them, but for a further subject that stands for the poll.
+//!
+//! Invariant: a poll starts at marks that replicas have just given, and never waits for a watch. So
+//! no watch can delay the others, by its cursor, its pace or its load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -52,12 +56,14 @@ struct SharedPoll {
     watched: Watched,
     recent: RecentChanges,
     waiting: BTreeSet<OpId>,
-    /// What runs its rounds; `None` before the first one.
+    /// The task that runs its rounds; `None` before the first one.
     runner: Option<OpId>,
+    /// Whether a round is in flight.
     has_round: bool,
     /// How long the next round waits for a change.
     wait: Duration,
-    /// The first and the last of the tenants that have joined, in the order of `rank`.
+    /// The first and the last of the tenants that have joined, in the order of `rank`. The two are
+    /// equal while only one has. Keeping all of them would take memory without a bound.
     tenants: [Tenant; 2],
     reservation: Reservation,
     /// A poll outlives its watches, so their quota alone would not limit it.
@@ -103,8 +109,8 @@ impl SharedPolls {
         all.sort_by_key(|tenant| rank(*tenant, salt));
         let tenants = [all[0], all[2]];
 
-        // The poll of a single tenant is replaced, because that tenant's load may have kept it far
-        // behind.
+        // Use the existing poll, unless it has served only one other tenant so far. That tenant's
+        // load may have kept it far behind, so a new poll replaces it.
         if let Some((id, _)) = found.filter(|_| tenants == earlier || earlier[0] != earlier[1]) {
             let poll = self.polls.get_mut(&id)?;
             if tenants != earlier {
@@ -136,14 +142,14 @@ impl SharedPolls {
         let id = SharedPollId(self.last_id);
         self.polls.insert(id, poll);
         for id in self.by_place.insert(key, id).into_iter().chain([id]) {
-            self.tend_at(now, id);
+            self.set_timer(now, id);
         }
         Some((id, &self.polls.get(&id)?.recent))
     }
 
     /// Returns the changes of the poll that a receipt names. A client can forge that, so the place
     /// and the tenant must fit.
-    pub(super) fn visit(
+    pub(super) fn changes_of(
         &mut self,
         now: Instant,
         id: SharedPollId,
@@ -173,7 +179,7 @@ impl SharedPolls {
             && poll.waiting.remove(&op)
         {
             poll.used_at = now;
-            self.tend_at(now + KEPT_FOR, id);
+            self.set_timer(now + KEPT_FOR, id);
         }
     }
 
@@ -182,7 +188,8 @@ impl SharedPolls {
         self.polls.get(self.by_place.get(&key_of(watched, tenant))?)?.recent.object(place)
     }
 
-    fn tend_at(&mut self, at: Instant, id: SharedPollId) {
+    /// Makes sure that `tend` is called for a poll at `at` or earlier.
+    fn set_timer(&mut self, at: Instant, id: SharedPollId) {
         if let Some(poll) =
             self.polls.get_mut(&id).filter(|poll| poll.timer.is_none_or(|timer| at < timer))
         {
@@ -294,8 +301,8 @@ impl SharedPolls {
         Ok((std::mem::take(&mut poll.waiting), bytes))
     }
 
-    /// Trims the memory of a poll that is still needed. Returns its next round with a deadline, if
-    /// none is running.
+    /// Keeps a poll going: ends it if it is no longer needed, and otherwise trims its memory.
+    /// Returns its next round with a deadline, if none is running.
     pub(crate) fn tend(
         &mut self,
         cluster: ClusterView<'_>,
@@ -323,7 +330,7 @@ impl SharedPolls {
             (round, now + poll.wait + READ_WITHIN)
         });
         if let Some(at) = poll.trim(now, &self.budget).into_iter().chain(ends_at).min() {
-            self.tend_at(at, id);
+            self.set_timer(at, id);
         }
         Ok(round)
     }
@@ -364,8 +371,9 @@ fn payer([first, last]: [Tenant; 2]) -> Tenant {
 /// Memory of a round beside its `held_bytes`: the operation, and the entries for it and its
 /// requests in tables and timers. `bench/cluster/run watches` measures the sum.
 const ROUND_BYTES: usize = 1_280;
-/// How long a round stays in memory, and a poll runs without a watch. Guess: a busy client has sent
-/// its next request by then.
+/// How long a round stays in memory, and a poll runs without a watch. Guess. With a shorter time, a
+/// busy client would more often have to read from the replicas by itself; a longer one takes more
+/// memory.
 const KEPT_FOR: Duration = Duration::from_secs(5);
 /// How long a round waits for a change. While the replicas have few writes, marks do not grow old,
 /// and each round waits four times as long as the last.

@@ -107,9 +107,10 @@ impl Watched {
         })
     }
 
-    /// Returns whether, in some layout, enough replicas were followed without a gap to report every
-    /// acknowledged write.
-    pub(super) fn leads_on(&self, cluster: ClusterView<'_>, marks: &Marks) -> bool {
+    /// Returns whether a watch can go on from `marks` without missing an acknowledged write. In
+    /// some layout, the replicas that were followed without a gap must overlap with every write
+    /// quorum.
+    pub(super) fn can_continue_from(&self, cluster: ClusterView<'_>, marks: &Marks) -> bool {
         cluster
             .rings
             .iter()

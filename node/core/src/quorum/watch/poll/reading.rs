@@ -89,7 +89,7 @@ impl ChangePoll {
     pub(super) fn read(&mut self, cx: &mut OpContext<'_>) -> Step {
         self.stage = PollStage::Reading;
         let owners = cx.cluster.readable_replicas(self.watched.partition);
-        if let Err(error) = self.needs(cx.cluster, |node| owners.contains(node)) {
+        if let Err(error) = self.check_quorum(cx.cluster, |node| owners.contains(node)) {
             return Step::Respond(Err(error));
         }
 
@@ -105,7 +105,7 @@ impl ChangePoll {
             // If a replica cannot be reached any more, its mark must stay before the changes that
             // it reported.
             for (node, lsn) in reporters.extract_if(.., |node, _| !owners.contains(node)) {
-                if let Some(seen) = self.told.get_mut(&node) {
+                if let Some(seen) = self.reported.get_mut(&node) {
                     seen.stop_before(lsn);
                 }
             }
@@ -179,18 +179,20 @@ impl ChangePoll {
         for (node, lsn) in
             self.changed.values().chain(open.values().map(|read| &read.reporters)).flatten()
         {
-            if let Some(seen) = self.told.get_mut(node) {
+            if let Some(seen) = self.reported.get_mut(node) {
                 seen.stop_before(*lsn);
             }
         }
-        // Under a later horizon, such a row can have replaced a delete that the watch has not seen.
+        // A consistent key can have a row that holds only Paxos promises, which is no news. But if
+        // tombstones were purged since the watch was last up to date, such a row may stand for a
+        // delete that it has not seen.
         if self.watched.has_votes && self.horizon >= cx.cluster.calendar.horizon {
             rows.retain(|row| {
                 !Object::decode_shared(&row.object).is_ok_and(|object| object.is_unwritten())
             });
         }
 
-        let marks = std::mem::take(&mut self.told);
+        let marks = std::mem::take(&mut self.reported);
         let cursor =
             WatchCursor { marks, receipt: None, horizon: self.horizon }.encode(self.watched.hash);
         let horizon = began.map_or(cx.cluster.calendar.horizon, |(_, horizon)| horizon);
