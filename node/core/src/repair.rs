@@ -1,17 +1,29 @@
-//! Repair: anti-entropy, hinted handoff, and restoring rows that cannot be read. Read repair is a
-//! part of each read, in `quorum::read::read_repair`.
+//! Repair: makes replicas equal again after a node was down, a message was lost, or a disk was
+//! damaged.
 //!
-//! Shape: `Repair` begins exchanges, on a schedule or when another part of the node asks for one.
-//! An exchange compares partitions with one peer: first the roots of Merkle trees, then, where they
-//! differ, smaller and smaller parts, down to objects, which both sides merge (`anti_entropy`). A
-//! transfer is the same walk. `RowServer` responds to the requests of anti-entropy exchanges.
-//! `Handoff` is separate: it delivers writes that other nodes missed, from the change feed or from
-//! hints.
-//! Source: docs/design/repair.md.
-//! Invariants: this node's own replica is asked with the same messages as a peer. There is at most
-//! one exchange with each peer, and none begins while `EXCHANGES_MAX` are at work; those with other
-//! `regions` count apart. Repair keeps to its budget. Every step can be repeated safely, because
-//! objects are merged.
+//! There are four mechanisms, from the quickest to the most thorough:
+//!
+//! - Read repair fixes a key while it is being read (`crate::quorum::read::read_repair`).
+//! - Hinted handoff delivers the writes that a replica did not acknowledge (`hinted_handoff`).
+//! - Anti-entropy finds any difference between two replicas (`anti_entropy`).
+//! - The scrub finds rows that can no longer be read (`scrub`).
+//!
+//! `Handoff` does hinted handoff. `Repair` does the last two: it begins anti-entropy *exchanges*,
+//! on a schedule or when another part of the node asks for one, and restores damaged rows from
+//! other replicas (`heal`, `range_heal`). `RowServer` responds to the exchanges of all nodes.
+//! `regions` orders the exchanges between regions, and `monitor` observes them for operators. See
+//! docs/design/repair.md.
+//!
+//! # Invariants
+//!
+//! - Every step can be repeated safely, because objects are merged and never overwritten.
+//! - This node's own replica is asked with the same messages as a peer, so that one piece of code
+//!   reads both sides of a comparison.
+//! - Transfers of partitions use the walk of anti-entropy. Tombstone GC and rebalancing both delete
+//!   data on its word, so there is only one proof to get right.
+//! - Everything has a rate limit, because repair must not slow down clients. There is at most one
+//!   exchange with each peer, and at most `EXCHANGES_MAX` are at work, and as many with other
+//!   regions.
 
 mod anti_entropy;
 mod calls;
@@ -66,12 +78,16 @@ pub use self::regions::RegionMap;
 #[derive(Debug)]
 pub struct Repair {
     me: NodeId,
+    /// The partitions that this node holds, each with its other holders.
     held: BTreeMap<Partition, Holding>,
     states: PartitionStates,
     schedule: Schedule,
+    /// The running exchange with each peer.
     exchanges: SortedMap<NodeId, Exchange>,
+    /// The number of the last exchange that began. It tells which exchanges began after some event.
     exchanges_count: u64,
     calls: RepairCalls,
+    /// The peers that can be reached.
     alive: BTreeSet<NodeId>,
     budget: RateLimit,
     yielding: Yielding,
@@ -135,7 +151,7 @@ impl Repair {
                 self.fetch_after_return(node);
                 self.review_regions();
             }
-            RepairInput::PeerDown(node) => self.lose(node, out),
+            RepairInput::PeerDown(node) => self.on_peer_down(node, out),
             RepairInput::GivenTo(nodes) => self.schedule.wait_for(nodes),
             RepairInput::Wanted { pulls } => self.schedule.want(now, self.exchanges_count, &pulls),
             RepairInput::Rate(rate) => self.set_rate(rate),
@@ -176,7 +192,7 @@ impl Repair {
         }
 
         self.expire(out);
-        self.go_on(out);
+        self.advance(out);
     }
 
     /// Takes the number of requests that this node has served for clients since it started, and the
@@ -243,7 +259,7 @@ impl Repair {
         self.monitor.meter.forget_speed();
     }
 
-    fn lose(&mut self, node: NodeId, out: &mut Vec<RepairEffect>) {
+    fn on_peer_down(&mut self, node: NodeId, out: &mut Vec<RepairEffect>) {
         self.alive.remove(&node);
         self.yielding.lose(node);
         self.monitor.stalls.retain(|(_, peer)| peer != node);
@@ -263,7 +279,8 @@ impl Repair {
         }
     }
 
-    /// Drops all that was read so far, as `rule` demands.
+    /// Drops all that exchanges and restorations have read so far. `rule` is the safety rule that
+    /// needs this.
     fn restart(&mut self, rule: Rule, out: &mut Vec<RepairEffect>) {
         self.calls
             .take(|call| matches!(call.purpose, CallPurpose::Fetch(_) | CallPurpose::List(_)));
@@ -321,7 +338,7 @@ impl Repair {
 
     /// Begins the exchanges, restorations and verifications that are due, and continues those that
     /// have begun.
-    fn go_on(&mut self, out: &mut Vec<RepairEffect>) {
+    fn advance(&mut self, out: &mut Vec<RepairEffect>) {
         let now = self.now;
         self.advance_exchanges(out);
         self.check_progress(out);
@@ -338,7 +355,7 @@ impl Repair {
         request: PeerRequest,
         out: &mut Vec<RepairEffect>,
     ) {
-        let deadline = self.now + self.yielding.patience(to, &purpose);
+        let deadline = self.now + self.yielding.timeout(to, &purpose);
         let request_id = self.calls.begin(RepairCall { to, began: self.now, deadline, purpose });
         out.push(RepairEffect::Request { to, request_id, deadline, request });
     }
@@ -347,4 +364,5 @@ impl Repair {
 /// Longest wait for a response. The other side may have to write its memtables to a slow disk
 /// first.
 const CALL_MAX: Duration = Duration::from_secs(15);
+/// The deadline of a call that never times out.
 const NEVER: Instant = Instant(u64::MAX);

@@ -67,7 +67,8 @@ impl RepairCalls {
         self.by_deadline.first().map(|(at, _)| *at)
     }
 
-    /// Returns the number of peers whose roots take long, although this node has made its own cut.
+    /// Returns the number of selected peers that have owed their roots for `CALL_MAX` or more,
+    /// while this node's own roots are ready.
     pub(super) fn long_waits_count(
         &self,
         now: Instant,
@@ -103,11 +104,13 @@ impl RepairCalls {
         Some(call)
     }
 
+    /// Removes and returns one call whose deadline has passed.
     pub(super) fn expired(&mut self, now: Instant) -> Option<RepairCall> {
         let (_, id) = *self.by_deadline.first().filter(|(at, _)| *at <= now)?;
         self.finish(id)
     }
 
+    /// Removes and returns the selected calls. Later responses to them are ignored.
     pub(super) fn take(&mut self, which: impl Fn(&RepairCall) -> bool) -> Vec<RepairCall> {
         let ids: Vec<RequestId> =
             self.open.iter().filter(|(_, call)| which(call)).map(|(id, _)| *id).collect();

@@ -26,7 +26,8 @@ impl Repair {
         out.extend(self.scrub.position_to_store(self.now).map(RepairEffect::StoreScrubPosition));
     }
 
-    /// Begins to restore rows that cannot be read. Their loss is counted first.
+    /// Begins to restore rows that cannot be read. The first step raises the partition's refill
+    /// count; `heal` says why.
     pub(super) fn damaged(&mut self, mut keys: Vec<RowKey>, out: &mut Vec<RepairEffect>) {
         // A partition can have been given away since it was read.
         keys.retain(|key| self.held.contains_key(&key.partition()));
@@ -37,11 +38,12 @@ impl Repair {
     }
 
     /// Drops damaged rows that this node no longer has to hold.
-    pub(super) fn let_damage_go(&mut self, held: &HeldData) {
+    pub(super) fn forget_unheld_damage(&mut self, held: &HeldData) {
         self.heals.hold(held);
     }
 
-    /// Begins to restore ranges in which rows may be missing. Their loss is counted first.
+    /// Begins to restore ranges in which rows may be missing. The first step raises the partition's
+    /// refill count.
     pub(super) fn quarantined(
         &mut self,
         partition: Partition,

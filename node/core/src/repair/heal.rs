@@ -1,13 +1,19 @@
-//! Restoring damaged rows from other replicas, and those of ranges in quarantine (`range_heal`).
+//! Restores damaged rows from other replicas, and the rows of ranges in quarantine (`range_heal`).
 //!
-//! Shape: first the loss is counted in the partition's refill count, durably (`Refill`), because
-//! acks from before may stand for data that is gone. Then enough other holders are asked for the
-//! object, so that one of them has every acknowledged write. The merge of their responses replaces
-//! the row. Keyspaces that merge do not wait for a holder that is catching up, because that holder
-//! waits for this row.
+//! A row that cannot be read may have held acknowledged writes. It is restored in three steps:
+//!
+//! 1. The partition's *refill count*, the number of times that it has lost data, is raised durably
+//!    (`RepairEffect::Refill`). Coordinators then no longer count this store's earlier acks, which
+//!    may stand for data that is gone.
+//! 2. So many other holders are asked for the object that one of them has every acknowledged write.
+//! 3. The merge of their responses replaces the row.
+//!
+//! A holder that is catching up refuses step 2, and itself waits for this row. To break that
+//! deadlock, its refusal is *excused* and counts as a response, except in consistent keyspaces.
+//!
 //! Source: docs/design/repair.md#damaged-rows.
 //! Invariants: no row is restored before its loss is counted, or from too few replicas. A row
-//! without other holders stays unreadable.
+//! without other holders stays unreadable, because "absent" would be a wrong answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -63,8 +69,14 @@ pub(super) struct Sources<T> {
 
 impl<T> Sources<T> {
     pub(super) fn new() -> Self {
-        let (responses, damaged, requested, refused, not_before) = Default::default();
-        Self { is_counted: false, responses, damaged, requested, refused, not_before }
+        Self {
+            is_counted: false,
+            responses: BTreeMap::new(),
+            damaged: BTreeSet::new(),
+            requested: BTreeSet::new(),
+            refused: BTreeSet::new(),
+            not_before: Instant::default(),
+        }
     }
 
     pub(super) fn restart(&mut self) {
@@ -90,8 +102,8 @@ impl<T> Sources<T> {
         self.is_counted && self.not_before <= now
     }
 
-    /// Returns whether enough holders have responded. If any are `excused`, their refusals count,
-    /// and those of the damaged ones.
+    /// Returns whether enough holders have responded. With `Some(excused)`, the refusals of those
+    /// nodes count as responses, and so do the refusals of nodes whose own row is damaged.
     fn are_enough(&self, holding: &Holding, excused: Option<&BTreeSet<NodeId>>) -> bool {
         let excused_count = excused.map_or(0, |excused| {
             self.refused
@@ -121,7 +133,7 @@ impl<T> Sources<T> {
             .copied();
         self.requested.extend(to);
         if self.requested.is_empty() {
-            // Nodes that refused or were away may respond later.
+            // No node is left to ask. Those that refused or were down may respond after a pause.
             self.refused.clear();
             self.not_before = now + RETRY;
         }
@@ -150,22 +162,25 @@ impl Holding {
             rings.each_owner(partition).filter(|node| *node != me).collect();
         let target = rings.target();
         let region = rings.region_of(me);
-        // The own replica set has all that this node has acknowledged, unless it has no other copy
-        // or is being filled.
-        let suffices = rings.iter().all(|ring| {
+        // It is enough to ask within this region, unless the region has no other copy, or the
+        // regions of the partition are changing.
+        let own_region_suffices = rings.iter().all(|ring| {
             ring.regions(partition.class).eq(target.regions(partition.class))
                 && ring.own_set(partition, region).numbers.n > 1
         });
         let is_unasked = |node: &NodeId| {
-            suffices && !partition.class.is_spread && rings.region_of(*node) != region
+            own_region_suffices && !partition.class.is_spread && rings.region_of(*node) != region
         };
         let unasked: BTreeSet<NodeId> = others.iter().copied().filter(is_unasked).collect();
 
         // During rebalancing it is not certain which holders are complete, so all of them are
         // asked.
-        let few = target.own_set(partition, region).numbers.pulls_of_others();
-        let heal_count =
-            if suffices && rings.older().is_empty() { few } else { others.len() - unasked.len() };
+        let count_in_region = target.own_set(partition, region).numbers.pulls_of_others();
+        let heal_count = if own_region_suffices && rings.older().is_empty() {
+            count_in_region
+        } else {
+            others.len() - unasked.len()
+        };
         Self { others, unasked, heal_count, is_leftover: false }
     }
 }
@@ -266,6 +281,8 @@ impl Heals {
         None
     }
 
+    /// Returns the next step in the restoration of a quarantine: a request for keys, or the release
+    /// of restored spans.
     fn next_for_ranges(
         &mut self,
         now: Instant,
@@ -276,6 +293,8 @@ impl Heals {
         for (&partition, job) in self.ranges.iter_mut().filter(|(_, job)| job.sources.is_due(now)) {
             let Some(holding) = held.get(&partition) else { continue };
             let keyspaces = self.keyspaces.get(&partition.class).unwrap_or(&none);
+
+            // There is no copy to restore from, so waiting is of no use.
             if holding.others.is_empty() {
                 let rest = job.unrecoverable(&(keyspaces & &self.consistent));
                 if rest == job.quarantine.spans {
@@ -284,10 +303,12 @@ impl Heals {
                 return self.release(partition, rest);
             }
 
+            // List the next page of keys when those of the last one are restored, or have failed.
+            // Each listed key becomes a job, like a damaged row.
             job.pending.retain(|key| self.jobs.contains_key(key));
             let has_failed =
                 |jobs: &BTreeMap<RowKey, HealJob>, key: &RowKey| jobs[key].sources.has_failed();
-            while job.pending.len() < PASSED_MAX
+            while job.pending.len() < SKIPPED_KEYS_MAX
                 && job.pending.iter().all(|key| has_failed(&self.jobs, key))
             {
                 let Some(scan) = job.scan(partition, keyspaces) else { break };
@@ -319,6 +340,7 @@ impl Heals {
         None
     }
 
+    /// Shrinks the quarantine of a partition to `spans`, and ends its job if none is left.
     fn release(&mut self, partition: Partition, spans: Vec<KeySpan>) -> Option<HealStep> {
         let mut job = self.ranges.remove(&partition)?;
         job.quarantine.spans = spans;
@@ -373,13 +395,13 @@ impl Heals {
 
 /// Rows restored at a time.
 const OPEN_MAX: usize = 16;
-/// Keys that cannot be restored after which the restoration of a quarantine waits. Each stays a
-/// span of its own.
-const PASSED_MAX: usize = 128;
+/// After so many keys that cannot be restored, the restoration of a quarantine waits. Each such key
+/// stays in quarantine as a span of its own.
+const SKIPPED_KEYS_MAX: usize = 128;
 /// Most rows in the list. The scrub finds the others again.
 const JOBS_MAX: usize = 10_000;
-/// Delay between two rounds. Guess: a replica that is away or catching up needs at least some
-/// seconds.
+/// Delay between two rounds. Guess: a replica that is down or catching up needs some seconds, so a
+/// shorter delay asks in vain. A longer one leaves the row unreadable for longer.
 const RETRY: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

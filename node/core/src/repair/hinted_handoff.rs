@@ -1,70 +1,101 @@
-//! Hinted handoff: delivers writes that other nodes have missed. They come from the change feed or
-//! from hints.
+//! Hinted handoff: delivers to a node the writes that it missed while it was unreachable.
 //!
-//! Shape: each target has at most one job at a time. A job reads a page and sends every object in
-//! it. When all receivers have synced their objects, it reads the next page. After the last page, a
-//! cursor in the feed is removed; hints are deleted up to the lsn at which the job began. A job
-//! that fails or makes no progress is dropped, and a new one begins later: delivering an object
-//! twice changes nothing.
-//! Source: Dynamo §4.6; docs/design/repair.md#hinted-handoff.
-//! Invariants: all deliveries together keep to one rate. A hint is deleted only after its target,
-//! or another node that takes over the hint, has synced it. Writes that arrive while a job runs are
-//! left for the next one.
+//! A key lives on n1, n2 and n3, and n3 is down. In a sloppy write, the coordinator sends n3's copy
+//! to a fallback, n4, marked "this is for n3". Such a copy is a *hint*, and n3 is its *target*. n4
+//! stores the hint on disk, apart from its own rows, and acknowledges it. When n3 is back, n4 sends
+//! it the hint, waits until n3 has synced it, and deletes it. This module is n4's part of that
+//! story.
+//!
+//! # A job
+//!
+//! A *job* delivers what one target has missed of one partition, a page of rows at a time. Each
+//! target has at most one job. The functions of `Handoff` below follow a job from top to bottom.
+//!
+//! ```text
+//!                  a page is read          all rows are synced,        the hints
+//!  begin           (`hints_read`)          and no page is left         are deleted
+//!  -----> Reading ---------------> Delivering ------------> Deleting ------------> done
+//!            ^                         |
+//!            +-------------------------+ all rows are synced (`given`), and more pages follow
+//! ```
+//!
+//! A job that fails in any stage is dropped, and a new one starts over after a pause. That is safe
+//! because the target merges what it receives: a second delivery changes nothing.
+//!
+//! `Handoff` does no I/O. It returns `HandoffEffect`s, which `node/wiring/hinted_handoff.rs`
+//! performs.
+//!
+//! # Source, and differences
+//!
+//! This is Dynamo §4.6, with these additions:
+//!
+//! - A primary that has a write does not store it a second time as a hint. It only remembers from
+//!   where in its change feed the target may have missed writes. Such a cursor is a *pending
+//!   handoff* (`pending`), and `feed_jobs` delivers it. If the coordinator does not have the write
+//!   itself, it asks a primary to do so (`notices`).
+//! - A node that drains or leaves does not wait for the target, but passes its hints on to another
+//!   node (`hand_on`).
+//! - All deliveries share one rate limit, and each target has a congestion window (`pace`), so that
+//!   a backlog does not crowd out clients. `scheduling` decides when jobs begin.
+//!
+//! See also docs/design/repair.md#hinted-handoff.
+//!
+//! # Invariants
+//!
+//! - A hint is deleted only after its receivers have synced it, because it can be the only copy of
+//!   an acknowledged write. The exception is a hint too large for a frame, which could never be
+//!   sent.
+//! - A job deletes only hints that were stored before it read its first page. Later ones may not
+//!   have been sent, and are left for the next job.
 
 pub(crate) mod delivery;
 pub(crate) mod effect;
+mod feed_jobs;
 pub(crate) mod hints;
 pub(crate) mod notices;
 pub(crate) mod pace;
 pub(crate) mod pending;
 mod report;
+mod scheduling;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
-use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{Lsn, NodeId, Partition, Tenant};
 use shoal_protocol::object::Digest;
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
-use shoal_storage::{FeedPage, FeedRow, data_partition};
+use shoal_storage::data_partition;
 
-use self::delivery::{Delivery, OutgoingRow, can_be_sent};
+use self::delivery::{Delivery, OutgoingRow};
 use self::effect::{
-    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffLimits, HandoffMetrics, HandoffRow,
-    HintsPage, JobId,
+    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffLimits, HandoffMetrics, HintsPage, JobId,
 };
 use self::hints::{HeldHints, Hints};
 use self::pace::Pace;
-use self::pending::{FeedProgress, FeedStretch, PendingHandoffs};
+use self::pending::{FeedStretch, PendingHandoffs};
+use self::scheduling::{JOBS_MAX, JobSchedule};
 use super::rate_limit::{Moved, RateLimit};
 
 /// The hints and pending handoffs of this node, and the jobs that deliver them.
 #[derive(Debug)]
 pub struct Handoff {
-    pending_handoffs: PendingHandoffs,
+    /// The counts of the hints. The hints themselves are rows in the store.
     hints: Hints,
-    limits: HandoffLimits,
-    budget: RateLimit,
+    pending_handoffs: PendingHandoffs,
     jobs: SortedMap<JobId, HandoffJob>,
-    /// How many objects each target takes at once.
+    schedule: JobSchedule,
+    limits: HandoffLimits,
+    /// The bytes per second that all jobs share.
+    budget: RateLimit,
+    /// How many unacknowledged rows each target may have.
     paces: SortedMap<NodeId, Pace>,
-    /// When the next job may begin for a target.
-    rest: SortedMap<NodeId, Instant>,
-    /// Targets whose next job delivers hints, so that pending handoffs that never end do not hold
-    /// those up.
-    hints_next: BTreeSet<NodeId>,
-    /// Targets that can take their pending handoffs and hints now.
-    reachable: BTreeSet<NodeId>,
-    /// Whether other nodes take over the hints for unreachable targets, because this node is being
-    /// drained or leaves.
-    hands_on: bool,
-    next_id: u64,
-    wake: Option<Instant>,
+    /// The last number that was given to a job or a delivery.
+    last_id: u64,
     metrics: HandoffMetrics,
 }
 
+/// The delivery of what one target has missed of one partition.
 #[derive(Debug)]
 struct HandoffJob {
     target: NodeId,
@@ -72,247 +103,134 @@ struct HandoffJob {
     source: JobSource,
     stage: JobStage,
     /// When the job last made progress.
-    since: Instant,
+    progressed_at: Instant,
 }
 
-/// The source of a job's objects, and the progress of reading it.
+/// Where a job reads its rows, and how far it has come.
 #[derive(Debug)]
 enum JobSource {
+    /// The hints that this node keeps as a fallback.
+    Hints {
+        /// Their count and size. A failed job returns these to `Handoff::hints`.
+        held: HeldHints,
+        /// The store's last lsn when the first page was requested. The job sees every hint up to
+        /// it, so only those may be deleted.
+        through: Option<Lsn>,
+        /// The collection and key after which the next page begins, if there is one.
+        next: Option<(Bytes, Bytes)>,
+    },
+    /// This node's own change feed; see `feed_jobs`.
     Feed(FeedStretch),
-    Hints { held: HeldHints, through: Option<Lsn>, next: Option<(Bytes, Bytes)> },
 }
 
-impl JobSource {
-    const fn is_hints(&self) -> bool {
-        match self {
-            Self::Hints { .. } => true,
-            Self::Feed(_) => false,
-        }
-    }
-}
-
+/// What a job waits for. The header of this module has the diagram.
 #[derive(Debug)]
 enum JobStage {
+    /// The store is reading a page.
     Reading,
-    Giving(Delivery),
-    Dropping,
+    /// The rows of the page are being sent and acknowledged.
+    Delivering(Delivery),
+    /// The store is deleting the delivered hints.
+    Deleting,
 }
 
+// The life of a hint, in order.
 impl Handoff {
     #[must_use]
     pub fn new(limits: HandoffLimits) -> Self {
         Self {
-            pending_handoffs: PendingHandoffs::default(),
             hints: Hints::new(limits),
+            pending_handoffs: PendingHandoffs::default(),
+            jobs: SortedMap::new(),
+            schedule: JobSchedule::default(),
             limits,
             budget: RateLimit::new(limits.bytes_per_s as u64, u64::MAX),
-            jobs: SortedMap::new(),
             paces: SortedMap::new(),
-            rest: SortedMap::new(),
-            hints_next: BTreeSet::new(),
-            reachable: BTreeSet::new(),
-            hands_on: false,
-            next_id: 0,
-            wake: None,
+            last_id: 0,
             metrics: HandoffMetrics::default(),
         }
     }
 
-    /// Notes that `target` may have missed changes of `partition` after `after`, an lsn of this
-    /// node's change feed.
-    pub fn note_pending_handoff(
-        &mut self,
-        now: Instant,
-        target: NodeId,
-        partition: Partition,
-        after: Lsn,
-    ) {
-        self.pending_handoffs.note_pending_handoff(target, partition, after);
-        self.wake_for(now, target);
-    }
-
-    /// Drops the pending handoffs for which `is_needed` is false. New holders of a partition pull
-    /// it, so they need no handoff.
-    pub fn retain_pending_handoffs(&mut self, is_needed: impl FnMut(NodeId, Partition) -> bool) {
-        self.pending_handoffs.keep(is_needed);
-    }
-
-    /// Notes the bytes of a delta that was admitted as a hint. `key` is a digest of the hint's
-    /// place.
-    pub fn note_hint_bytes(&mut self, key: Digest, bytes: usize) {
-        self.hints.note_bytes(key, bytes);
-    }
-
-    /// Returns an upper bound of the bytes that were noted for a key and are not delivered yet.
-    #[must_use]
-    pub fn hint_bytes_at_most(&self, key: Digest) -> usize {
-        self.hints.bytes_at_most(key)
-    }
-
-    /// Counts one more hint of `bytes`, for a target and a partition, if the limits allow it.
-    /// Returns whether they do.
+    /// Reserves space for a new hint of `bytes`, for a target and a partition. Returns whether the
+    /// limits allow it; only then may the caller store the hint.
+    ///
+    /// This is the only point at which a hint can be turned down. Once stored, it counts towards a
+    /// write quorum.
     pub fn admit(
         &mut self,
         now: Instant,
         to: (NodeId, Partition),
-        of: Option<Tenant>,
+        tenant: Option<Tenant>,
         bytes: usize,
     ) -> bool {
-        let fits = self.hints.admit(now, to, of, bytes);
+        let (target, _) = to;
+        let fits = self.hints.admit(now, to, tenant, bytes);
         if fits {
-            self.wake_for(now, to.0);
+            self.schedule.wake_for(now, target);
         } else {
             self.metrics.hints_refused += 1;
         }
         fits
     }
 
-    /// Counts a hint that was stored before this process started.
-    pub fn found(&mut self, now: Instant, target: NodeId, partition: Partition, bytes: usize) {
-        self.hints.found(now, (target, partition), bytes);
-        self.wake_for(now, target);
-    }
-
-    /// Counts a hint again if a job has taken its count before it reached the store. No later job
-    /// would deliver it otherwise.
-    pub fn stored(&mut self, now: Instant, target: NodeId, partition: Partition, bytes: usize) {
-        if !self.hints.is_waiting((target, partition)) {
-            self.found(now, target, partition, bytes);
-        }
-    }
-
-    /// Ends all jobs because the store was opened again, and drops the counts of its hints, which
-    /// the node then searches for again.
-    pub fn reopened(&mut self, now: Instant) {
-        self.hints.forget_all();
-        self.restart(now);
-    }
-
-    /// Ends all jobs, and drops the pages that they have read.
-    pub fn restart(&mut self, now: Instant) {
-        for job in self.jobs.keys().copied().collect::<Vec<_>>() {
-            self.fail(now, job);
-        }
-        self.plan(now);
-    }
-
-    /// Sets whether other nodes take over the hints for unreachable targets.
-    pub fn hand_on(&mut self, now: Instant, hands_on: bool) {
-        if std::mem::replace(&mut self.hands_on, hands_on) != hands_on {
-            self.plan(now);
-        }
-    }
-
-    /// Returns the nodes that this node keeps hints for.
-    #[must_use]
-    pub fn hint_targets(&self) -> Vec<NodeId> {
-        self.hints.targets()
-    }
-
-    /// Returns the nodes that may have missed changes.
-    #[must_use]
-    pub fn pending_handoff_targets(&self) -> Vec<NodeId> {
-        self.pending_handoffs.targets()
-    }
-
-    /// Whether no hints are left, neither waiting nor being delivered.
-    #[must_use]
-    pub fn has_no_hints(&self) -> bool {
-        self.hints.bytes() == 0
-    }
-
-    /// Returns when `tick` must be called next.
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<Instant> {
-        self.wake
-    }
-
-    /// Sets which nodes can be reached, and ends the jobs of the others.
+    /// Sets which nodes can be reached. Jobs become due for targets that have returned, and end for
+    /// those that are gone.
     pub fn reach(&mut self, now: Instant, reachable: BTreeSet<NodeId>) {
-        if self.reachable == reachable {
+        if self.schedule.reachable == reachable {
             return;
         }
-        let goes_on = |job: &HandoffJob| {
-            reachable.contains(&job.target) || self.hands_on && job.source.is_hints()
-        };
-        let lost: Vec<JobId> =
-            self.jobs.iter().filter(|(_, job)| !goes_on(job)).map(|(id, _)| *id).collect();
-        for job in lost {
-            self.fail(now, job);
+        self.schedule.reachable = reachable;
+
+        for id in self.jobs_where(|job| !self.schedule.can_continue(job)) {
+            self.fail(now, id);
         }
-        self.reachable = reachable;
-        self.plan(now);
+        self.update_deadline(now);
     }
 
-    /// Drops jobs without progress, begins new ones, and sends what the rate allows.
+    /// Drops jobs without progress, begins the jobs that are due, and sends what the rate allows.
     pub fn tick(&mut self, now: Instant, out: &mut Vec<HandoffEffect>) {
-        if self.wake.is_none_or(|at| at > now) {
+        if !self.schedule.is_due(now) {
             return;
         }
-        let is_stuck = |job: &HandoffJob| job.since + STUCK <= now;
-        let stuck: Vec<JobId> =
-            self.jobs.iter().filter(|(_, job)| is_stuck(job)).map(|(id, _)| *id).collect();
-        for job in stuck {
-            self.fail(now, job);
+
+        // Single rows have no timeout. A lost response shows as a job that makes no progress.
+        for id in self.jobs_where(|job| job.times_out_at() <= now) {
+            self.fail(now, id);
         }
-        self.rest.retain(|_, at| *at > now);
-        for target in self.startable() {
+
+        self.schedule.end_pauses(now);
+        for target in self.startable_targets() {
             if self.jobs.len() < JOBS_MAX {
                 self.begin(now, target, out);
             }
         }
-        let jobs: Vec<JobId> = self.jobs.keys().copied().collect();
-        for job in jobs {
-            self.give(now, job, out);
+
+        // Resume the jobs that the rate limit has held up.
+        for id in self.jobs_where(|_| true) {
+            self.send_rows(now, id, out);
         }
-        self.plan(now);
+        self.update_deadline(now);
     }
 
-    /// Handles a page of a change feed.
-    pub fn feed_read(
-        &mut self,
-        now: Instant,
-        id: JobId,
-        page: FeedPage,
-        out: &mut Vec<HandoffEffect>,
-    ) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
-        let JobSource::Feed(stretch) = &mut job.source else { return };
-        if page.floor > stretch.from {
-            // Anti-entropy must run anyway, and also finds what the feed still has.
-            let peer = job.target;
-            let partition = job.partition;
-            self.pending_handoffs.keep(|target, other| (target, other) != (peer, partition));
-            self.metrics.pending_handoffs_lost += 1;
-            out.push(HandoffEffect::Lost { peer, partition });
-            self.jobs.remove(&id);
-            return self.plan_after_job(now, peer);
+    /// Begins a job for `target`, by asking the store for its first page.
+    fn begin(&mut self, now: Instant, target: NodeId, out: &mut Vec<HandoffEffect>) {
+        self.last_id += 1;
+        let id = JobId(self.last_id);
+
+        // A target can have both hints and pending handoffs. The two kinds take turns.
+        if self.try_begin_feed_job(now, id, target, out) {
+            return;
         }
 
-        // An object that cannot be sent would hold up all later writes. It is left to anti-entropy.
-        let fits = |change: &FeedRow| change.object.len() <= PAGE_OBJECT_BYTES_MAX as usize;
-        let is_lost = !page.damaged.is_empty() || !page.changes.iter().all(fits);
-        *stretch = FeedStretch {
-            from: stretch.from,
-            through: page.next,
-            limit: page.limit,
-            finished: page.finished,
-        };
-        let to = job.target;
-        let outgoing = page.changes.into_iter().filter(fits).map(|change| OutgoingRow {
-            to,
-            hint_for: None,
-            row: HandoffRow { place: change.key.place(), delta: change.object },
-        });
-        job.stage = JobStage::Giving(Delivery::new(outgoing));
-        job.since = now;
-        if is_lost {
-            self.metrics.pending_handoffs_lost += 1;
-            out.push(HandoffEffect::Lost { peer: job.target, partition: job.partition });
-        }
-        self.give(now, id, out);
+        let Some((_, partition)) = self.hints.longest_waiting(target) else { return };
+        let Some(held) = self.hints.take((target, partition)) else { return };
+        tracing::debug!(node = %target, ?partition, "handing off hints");
+        let source = JobSource::Hints { held, through: None, next: None };
+        self.jobs.insert(id, HandoffJob::new(now, target, partition, source));
+        out.push(HandoffEffect::ReadHints { job: id, target, partition, after: None });
     }
 
+    /// Handles a page of hints that the store has read, and starts to deliver it.
     pub fn hints_read(
         &mut self,
         now: Instant,
@@ -325,31 +243,56 @@ impl Handoff {
         through.get_or_insert(page.at);
         *next = page.next;
 
-        let target = job.target;
-        let HintsPage { receivers, hint_for, .. } = page;
-        let is_nobodys = receivers.is_empty() && !page.rows.is_empty();
-        let outgoing = page.rows.into_iter().filter(can_be_sent).flat_map(|row| {
-            let outgoing = move |to: &NodeId| OutgoingRow { to: *to, hint_for, row: row.clone() };
-            receivers.iter().map(outgoing).collect::<Vec<_>>()
-        });
-        job.stage = JobStage::Giving(Delivery::new(outgoing));
-        job.since = now;
+        // The receiver is usually the target. It is another node if the target no longer holds the
+        // partition, or if this node is passing its hints on.
+        let lacks_receiver = page.receivers.is_empty() && !page.rows.is_empty();
+        let delivery = Delivery::of_hints(page.rows, &page.receivers, page.hint_for);
+        job.stage = JobStage::Delivering(delivery);
+        job.progressed_at = now;
 
+        // Hints that cannot be read cannot be delivered. Leave their writes to anti-entropy.
         if page.is_damaged {
             self.metrics.pending_handoffs_lost += 1;
-            out.push(HandoffEffect::Lost {
-                peer: target,
-                partition: data_partition(job.partition),
-            });
+            let partition = data_partition(job.partition);
+            out.push(HandoffEffect::Lost { peer: job.target, partition });
         }
-        if is_nobodys {
-            self.fail(now, id);
-            self.plan(now);
+
+        // A delivery to no node would count as complete, and the hints would be deleted.
+        if lacks_receiver {
+            return self.failed(now, id);
         }
-        self.give(now, id, out);
+        self.send_rows(now, id, out);
     }
 
-    /// Handles the response to the delivery of an object.
+    /// Sends as many rows of a job's page as the target's window and the rate limit allow. Moves
+    /// the job on once all rows are acknowledged.
+    fn send_rows(&mut self, now: Instant, id: JobId, out: &mut Vec<HandoffEffect>) {
+        let Some(job) = self.jobs.get_mut(&id) else { return };
+        let JobStage::Delivering(delivery) = &mut job.stage else { return };
+        let window = self.paces.or_default(&job.target).window();
+
+        while let Some(bytes) = delivery.next(window).map(OutgoingRow::bytes) {
+            let ready_at = self.budget.ready_at(now);
+            if ready_at > now {
+                self.schedule.wake_by(ready_at);
+                return;
+            }
+            self.budget.spend(Moved { bytes: bytes as u64, objects: 1 });
+
+            self.last_id += 1;
+            let delivery_id = DeliveryId(self.last_id);
+            if let Some(OutgoingRow { to, hint_for, row }) = delivery.send(now, delivery_id) {
+                job.progressed_at = now;
+                out.push(HandoffEffect::Give { id: delivery_id, to, hint_for, row });
+            }
+        }
+
+        if delivery.is_done() {
+            self.page_delivered(now, id, out);
+        }
+    }
+
+    /// Handles the receiver's response to one row.
     pub fn given(
         &mut self,
         now: Instant,
@@ -357,238 +300,168 @@ impl Handoff {
         outcome: DeliveryOutcome,
         out: &mut Vec<HandoffEffect>,
     ) {
-        let is_its = |job: &HandoffJob| matches!(&job.stage, JobStage::Giving(delivery) if delivery.is_open(id));
-        let Some((&job_id, job)) = self.jobs.iter_mut().find(|(_, job)| is_its(job)) else {
+        // The job may have failed since the row was sent. The response then means nothing.
+        let Some((&job_id, job)) = self.jobs.iter_mut().find(|(_, job)| job.awaits(id)) else {
             return;
         };
-        let JobStage::Giving(delivery) = &mut job.stage else { return };
-        let Some((bytes, sent_at)) = delivery.taken(id) else { return };
-
-        job.since = now;
-        if outcome == DeliveryOutcome::Taken {
-            // Only syncs are measured. A refusal comes at once, and would make the target look
-            // faster than it is.
-            self.paces.or_default(&job.target).on_response(now.since(sent_at));
-        }
+        let JobStage::Delivering(delivery) = &mut job.stage else { return };
+        let Some(sent) = delivery.on_response(id) else { return };
+        job.progressed_at = now;
 
         match outcome {
-            DeliveryOutcome::Failed => {
-                self.fail(now, job_id);
-                self.plan(now);
+            DeliveryOutcome::Taken => {
+                // Only syncs are timed. A refusal comes at once, and would make the target look
+                // faster than it is.
+                self.paces.or_default(&job.target).on_response(now.since(sent.at));
+                self.metrics.keys += 1;
+                self.metrics.bytes += sent.bytes as u64;
+                self.send_rows(now, job_id, out);
             }
-            DeliveryOutcome::Taken | DeliveryOutcome::Void => {
-                self.metrics.keys += u64::from(outcome == DeliveryOutcome::Taken);
-                self.metrics.bytes +=
-                    if outcome == DeliveryOutcome::Taken { bytes as u64 } else { 0 };
-                self.give(now, job_id, out);
-            }
+            // The row's keyspace was deleted, so the row needs no delivery.
+            DeliveryOutcome::Void => self.send_rows(now, job_id, out),
+            DeliveryOutcome::Failed => self.failed(now, job_id),
         }
     }
 
-    /// Ends a job after its hints were deleted.
-    pub fn dropped(&mut self, now: Instant, id: JobId) {
-        let Some(HandoffJob { target, source: JobSource::Hints { held, .. }, .. }) =
-            self.jobs.remove(&id)
-        else {
-            return;
+    /// Moves a job on after all rows of its page were acknowledged: it reads the next page, or
+    /// deletes the hints if that was the last one.
+    fn page_delivered(&mut self, now: Instant, id: JobId, out: &mut Vec<HandoffEffect>) {
+        let Some(job) = self.jobs.get_mut(&id) else { return };
+        let JobSource::Hints { through, next, .. } = &mut job.source else {
+            return self.feed_page_delivered(now, id, out);
         };
-        self.hints.given(target, held);
-        self.plan_after_job(now, target);
-    }
-
-    /// Ends a job whose request to a store or a node has failed.
-    pub fn failed(&mut self, now: Instant, id: JobId) {
-        self.fail(now, id);
-        self.plan(now);
-    }
-
-    fn begin(&mut self, now: Instant, target: NodeId, out: &mut Vec<HandoffEffect>) {
-        let id = JobId(self.fresh());
-        let prefers_hints = self.hints_next.remove(&target) && self.hints.first(target).is_some();
-        let reads_feed = self.reachable.contains(&target) && !prefers_hints;
-        if let Some((partition, from)) =
-            if reads_feed { self.pending_handoffs.begin(target) } else { None }
-        {
-            self.hints_next.insert(target);
-            tracing::debug!(node = %target, ?partition, "handing off missed writes");
-            let source = JobSource::Feed(FeedStretch::after(from));
-            self.jobs.insert(
-                id,
-                HandoffJob { target, partition, source, stage: JobStage::Reading, since: now },
-            );
-            out.push(HandoffEffect::ReadFeed { job: id, partition, after: from });
-        } else if let Some((_, partition)) = self.hints.first(target)
-            && let Some(held) = self.hints.take((target, partition))
-        {
-            tracing::debug!(node = %target, ?partition, "handing off hints");
-            let source = JobSource::Hints { held, through: None, next: None };
-            self.jobs.insert(
-                id,
-                HandoffJob { target, partition, source, stage: JobStage::Reading, since: now },
-            );
-            out.push(HandoffEffect::ReadHints { job: id, target, partition, after: None });
-        }
-    }
-
-    /// Sends objects of a job's page, as many as the rate and the target allow. After the last one,
-    /// the job continues with the next page.
-    fn give(&mut self, now: Instant, id: JobId, out: &mut Vec<HandoffEffect>) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
-        let JobStage::Giving(delivery) = &mut job.stage else { return };
-        let window = self.paces.or_default(&job.target).window();
-
-        while let Some(bytes) = delivery.next(window).map(OutgoingRow::bytes) {
-            let ready_at = self.budget.ready_at(now);
-            if ready_at > now {
-                self.wake = Some(self.wake.map_or(ready_at, |wake| wake.min(ready_at)));
-                return;
-            }
-            self.budget.spend(Moved { bytes: bytes as u64, objects: 1 });
-            self.next_id += 1;
-            let id = DeliveryId(self.next_id);
-            if let Some(OutgoingRow { to, hint_for, row }) = delivery.send(now, id) {
-                job.since = now;
-                out.push(HandoffEffect::Give { id, to, hint_for, row });
-            }
-        }
-
-        if delivery.is_done() {
-            self.go_on(now, id, out);
-        }
-    }
-
-    /// Continues a job after a page was delivered.
-    fn go_on(&mut self, now: Instant, id: JobId, out: &mut Vec<HandoffEffect>) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
         let target = job.target;
         let partition = job.partition;
-        match &mut job.source {
-            JobSource::Feed(stretch) => {
-                let progress = self.pending_handoffs.advance((target, partition), *stretch);
-                if progress == FeedProgress::GivenUp {
-                    out.push(HandoffEffect::Lost { peer: target, partition });
-                }
-                let goes_on =
-                    progress == FeedProgress::Unfinished && !are_due(&self.hints, now, target);
-                let next = if goes_on { self.pending_handoffs.begin(target) } else { None };
-                if let Some((partition, after)) = next {
-                    job.partition = partition;
-                    *stretch = FeedStretch::after(after);
-                    job.stage = JobStage::Reading;
-                    out.push(HandoffEffect::ReadFeed { job: id, partition, after });
-                } else {
-                    self.jobs.remove(&id);
-                    self.plan_after_job(now, target);
-                }
-            }
-            JobSource::Hints { through, next: None, .. } => {
-                let through = through.unwrap_or_default();
-                job.stage = JobStage::Dropping;
-                out.push(HandoffEffect::DropHints { job: id, target, partition, through });
-            }
-            JobSource::Hints { next: after @ Some(_), .. } => {
-                job.stage = JobStage::Reading;
-                out.push(HandoffEffect::ReadHints {
-                    job: id,
-                    target,
-                    partition,
-                    after: after.take(),
-                });
-            }
+
+        if next.is_some() {
+            job.stage = JobStage::Reading;
+            out.push(HandoffEffect::ReadHints { job: id, target, partition, after: next.take() });
+        } else {
+            let through = through.unwrap_or_default();
+            job.stage = JobStage::Deleting;
+            out.push(HandoffEffect::DropHints { job: id, target, partition, through });
         }
     }
 
+    /// Ends a job after the store has deleted its hints. Only now is their space free for new ones.
+    pub fn dropped(&mut self, now: Instant, id: JobId) {
+        let Some(job) = self.jobs.remove(&id) else { return };
+        let JobSource::Hints { held, .. } = job.source else { return };
+        self.hints.release(job.target, held);
+        self.schedule_after_job(now, job.target);
+    }
+
+    /// Ends a job whose request to a store or a node has failed. Another one begins after a pause.
+    pub fn failed(&mut self, now: Instant, id: JobId) {
+        self.fail(now, id);
+        self.update_deadline(now);
+    }
+
+    /// Drops a job, and queues its hints again. The caller must update the deadline.
     fn fail(&mut self, now: Instant, id: JobId) {
         let Some(HandoffJob { target, partition, source, .. }) = self.jobs.remove(&id) else {
             return;
         };
+        // A pending handoff needs nothing here: its cursor moves only when a page is acknowledged.
         if let JobSource::Hints { held, .. } = source {
             self.hints.put_back(now, (target, partition), held);
         }
         tracing::debug!(node = %target, ?partition, "hinted handoff failed; retrying later");
-        self.rest.insert(target, now + RETRY);
+        self.schedule.pause_after_failure(now, target);
     }
 
-    /// Returns the reachable targets for which there is something to deliver and no job.
-    fn startable(&self) -> BTreeSet<NodeId> {
-        let is_busy = |target: &NodeId| self.jobs.values().any(|job| job.target == *target);
-        let pending_handoffs = self
-            .pending_handoffs
-            .targets()
-            .into_iter()
-            .filter(|target| self.reachable.contains(target));
-        let can_have = |target: &NodeId| self.hands_on || self.reachable.contains(target);
-        let hints = self.hints.targets().into_iter().filter(can_have);
-        let all: BTreeSet<NodeId> = pending_handoffs.chain(hints).collect();
-        all.into_iter()
-            .filter(|target| !self.rest.contains_key(target) && !is_busy(target))
-            .collect()
-    }
-
-    /// Plans the next job after a successful one. New writes for the target must not delay hints
-    /// that are due.
-    fn plan_after_job(&mut self, now: Instant, target: NodeId) {
-        if are_due(&self.hints, now, target) {
-            self.rest.remove(&target);
-        }
-        self.plan(now);
-    }
-
-    /// Computes when `tick` must be called next.
-    fn plan(&mut self, now: Instant) {
-        let window =
-            |job: &HandoffJob| self.paces.get(&job.target).copied().unwrap_or_default().window();
-        let is_held_up = |job: &HandoffJob| matches!(&job.stage, JobStage::Giving(delivery) if delivery.next(window(job)).is_some());
-        let open = self.jobs.values().any(is_held_up).then(|| self.budget.ready_at(now));
-        let stuck = self.jobs.values().map(|job| job.since + STUCK);
-        let rested =
-            self.rest.iter().filter(|(target, _)| self.hands_on || self.reachable.contains(target));
-        let begins = (self.jobs.len() < JOBS_MAX && !self.startable().is_empty()).then_some(now);
-        self.wake = stuck.chain(open).chain(rested.map(|(_, at)| *at)).chain(begins).min();
-    }
-
-    /// Plans a job for `target` after a short wait, in which more pending handoffs can arrive.
-    fn wake_for(&mut self, now: Instant, target: NodeId) {
-        let at = *self.rest.or_insert_with(target, || now + GATHER);
-        if self.reachable.contains(&target) {
-            self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
-        }
-    }
-
-    fn fresh(&mut self) -> u64 {
-        self.next_id += 1;
-        self.next_id
+    fn jobs_where(&self, is_meant: impl Fn(&HandoffJob) -> bool) -> Vec<JobId> {
+        self.jobs.iter().filter(|(_, job)| is_meant(job)).map(|(id, _)| *id).collect()
     }
 }
 
-/// Targets served at once. Guess: each takes the memory of one page.
-const JOBS_MAX: usize = 4;
-/// Least time between noting a pending handoff and delivering it. Acks that are only late arrive in
-/// this time.
-const GATHER: Duration = Duration::from_secs(1);
-/// Delay after a failed job, before the next one for the same target. Guess: a returning member
-/// needs this long to settle.
-const RETRY: Duration = Duration::from_secs(2);
-/// A job without progress for this long is dropped. It is longer than any response takes.
-const STUCK: Duration = Duration::from_secs(15);
+// Keeping the counts in memory in step with the hints in the store.
+impl Handoff {
+    /// Counts a hint that the node has found in its store, as it does after a restart.
+    pub fn found(&mut self, now: Instant, target: NodeId, partition: Partition, bytes: usize) {
+        self.hints.found(now, (target, partition), bytes);
+        self.schedule.wake_for(now, target);
+    }
 
-/// Returns whether hints for `target` have waited for `GATHER`.
-fn are_due(hints: &Hints, now: Instant, target: NodeId) -> bool {
-    hints.first(target).is_some_and(|(queued_at, _)| queued_at + GATHER <= now)
+    /// Notes that an admitted hint has reached the store.
+    pub fn stored(&mut self, now: Instant, target: NodeId, partition: Partition, bytes: usize) {
+        // A job may have begun since `admit`. It has then taken the hint's count, but may not see
+        // the hint. Count it again, or no later job would begin for it.
+        if !self.hints.is_waiting((target, partition)) {
+            self.found(now, target, partition, bytes);
+        }
+    }
+
+    /// Ends all jobs because the store was opened again, and drops the counts of the waiting hints.
+    /// The node then searches the store for hints, and reports each to `found`.
+    pub fn reopened(&mut self, now: Instant) {
+        self.hints.forget_all();
+        self.restart(now);
+    }
+
+    /// Ends all jobs, and drops the pages that they have read.
+    pub fn restart(&mut self, now: Instant) {
+        for id in self.jobs_where(|_| true) {
+            self.fail(now, id);
+        }
+        self.update_deadline(now);
+    }
+
+    /// Notes the bytes of a delta that was admitted as a hint, for `hint_bytes_at_most`. `key` is a
+    /// digest of the hint's place.
+    pub fn note_hint_bytes(&mut self, key: Digest, bytes: usize) {
+        self.hints.note_bytes(key, bytes);
+    }
+
+    /// Returns an upper bound of the bytes that were noted for a key and are not delivered yet.
+    /// With it, the node limits the size of one key's hint without reading the disk.
+    #[must_use]
+    pub fn hint_bytes_at_most(&self, key: Digest) -> usize {
+        self.hints.bytes_at_most(key)
+    }
+
+    /// Returns the nodes that this node keeps hints for.
+    #[must_use]
+    pub fn hint_targets(&self) -> Vec<NodeId> {
+        self.hints.targets()
+    }
+
+    /// Returns whether no hints are left, neither waiting nor being delivered.
+    #[must_use]
+    pub fn has_no_hints(&self) -> bool {
+        self.hints.bytes() == 0
+    }
+}
+
+impl HandoffJob {
+    /// Creates a job that waits for its first page.
+    const fn new(now: Instant, target: NodeId, partition: Partition, source: JobSource) -> Self {
+        Self { target, partition, source, stage: JobStage::Reading, progressed_at: now }
+    }
+
+    /// Returns whether the job has sent the row `id`, and waits for the response.
+    fn awaits(&self, id: DeliveryId) -> bool {
+        matches!(&self.stage, JobStage::Delivering(delivery) if delivery.is_in_flight(id))
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::address::Place;
-    use shoal_protocol::id::{KeyspaceId, ReplicationClass};
-    use shoal_storage::RowKey;
+    use std::time::Duration;
 
+    use shoal_protocol::address::Place;
+    use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
+    use shoal_protocol::id::{KeyspaceId, ReplicationClass};
+    use shoal_storage::{FeedPage, FeedRow, RowKey};
+
+    use super::effect::HandoffRow;
+    use super::scheduling::BATCHING_DELAY;
     use super::*;
 
     /// Returns the effects once the least time before a delivery has passed.
     fn later(handoff: &mut Handoff, now: &mut Instant) -> Vec<HandoffEffect> {
         let mut effects = Vec::new();
-        *now = *now + GATHER;
+        *now = *now + BATCHING_DELAY;
         handoff.tick(*now, &mut effects);
         effects
     }
@@ -598,9 +471,9 @@ mod tests {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
         let target = NodeId(5);
-        let heir = NodeId(8);
+        let successor = NodeId(8);
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
-        handoff.reach(now, BTreeSet::from([heir]));
+        handoff.reach(now, BTreeSet::from([successor]));
         assert!(handoff.admit(now, (target, partition), None, 100));
         assert!(later(&mut handoff, &mut now).is_empty());
 
@@ -615,7 +488,7 @@ mod tests {
             delta: vec![0; PAGE_OBJECT_BYTES_MAX as usize + 1].into(),
         };
         let rows = vec![too_large, HandoffRow { place, delta: Bytes::new() }];
-        let receivers = vec![heir];
+        let receivers = vec![successor];
         let hint_for = Some(target);
         let page =
             HintsPage { rows, receivers, hint_for, next: None, is_damaged: false, at: Lsn(9) };
@@ -624,7 +497,7 @@ mod tests {
         let [HandoffEffect::Give { id, to, hint_for, .. }] = effects[..] else {
             panic!("{effects:?}")
         };
-        assert_eq!((to, hint_for, handoff.has_no_hints()), (heir, Some(target), false));
+        assert_eq!((to, hint_for, handoff.has_no_hints()), (successor, Some(target), false));
 
         let mut effects = Vec::new();
         handoff.given(now, id, DeliveryOutcome::Taken, &mut effects);
@@ -815,7 +688,7 @@ mod tests {
             if is_late {
                 handoff.stored(now, target, partition, 10);
             }
-            handoff.dropped(now, JobId(handoff.next_id));
+            handoff.dropped(now, JobId(handoff.last_id));
             assert_eq!(handoff.has_no_hints(), !is_late);
         }
     }

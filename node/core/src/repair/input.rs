@@ -1,4 +1,5 @@
-//! The vocabulary of `Repair`: settings, inputs, the work that it requests, and statistics.
+//! The types by which `Repair` talks to the node: settings, inputs, the work that it requests, and
+//! statistics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +80,8 @@ pub enum RepairInput {
     AntiEntropy(BTreeMap<NodeId, BTreeSet<Partition>>),
     /// Run anti-entropy on all partitions with all their other holders soon.
     FullAntiEntropy,
-    /// Begin or continue the sync with this id. `Repair::unsynced_count` shows its progress.
+    /// Begin or continue an operator's request, with this id, to bring all other regions up to
+    /// date. `Repair::unsynced_count` shows its progress.
     SyncRegions(u64),
     /// This node has lost rows of these partitions, so their walks must begin again.
     LostRows(BTreeSet<Partition>),
@@ -87,7 +89,7 @@ pub enum RepairInput {
     Restart,
     /// The horizon has moved. This includes a `Restart`.
     Horizon(Day),
-    /// The response to an `Request` or a `Heal`.
+    /// The response to a `Request` or a `Heal`.
     Response { request_id: RequestId, response: PeerResponse },
     /// The rows of an `Ingest` are durable.
     Ingested { request_id: RequestId },
@@ -139,8 +141,8 @@ pub enum RepairEffect {
     Equal { partition: Partition, with: NodeId },
     /// The peer has synced all rows of a partition that this node has given away.
     HandedOver { partition: Partition, with: NodeId },
-    /// Tell `by` to run anti-entropy with its neighbor `target`, which has got writes that their
-    /// region had missed.
+    /// Tell `by` to run anti-entropy with `target`. Both are in another region, and `target` has
+    /// just received writes that their region had missed.
     PassOn { partition: Partition, by: NodeId, target: NodeId },
     /// A wanted pull has failed because `from` could not provide the partition. It is tried again,
     /// with growing delays.

@@ -30,10 +30,15 @@ pub(super) struct Monitor {
 
 impl Monitor {
     pub(super) fn new(me: NodeId) -> Self {
-        let (stalls, exhausted) = Default::default();
-        Self { meter: ProgressMeter::new(me, Instant(0)), stalls, check_at: None, exhausted }
+        Self {
+            meter: ProgressMeter::new(me, Instant(0)),
+            stalls: Stalls::default(),
+            check_at: None,
+            exhausted: BTreeSet::new(),
+        }
     }
 
+    /// Takes a node's partition sizes. If they have changed, its flushes are making progress.
     pub(super) fn on_sizes(&mut self, from: NodeId, response: PeerResponse) {
         if let PeerResponse::Repair(RepairResponse::Sizes(sizes)) = response {
             let before = self.meter.sizes.insert(
@@ -125,6 +130,7 @@ impl Repair {
         self.monitor.check_at = has_work.then_some(now + CHECK_PERIOD);
     }
 
+    /// Asks this node and each reachable source for its sizes, unless such a request is in flight.
     fn request_sizes(&mut self, sources: &[OpenSource], out: &mut Vec<RepairEffect>) {
         let peers =
             sources.iter().map(|source| source.peer).filter(|peer| self.alive.contains(peer));
@@ -142,6 +148,8 @@ impl Repair {
         }
     }
 
+    /// Reports overdue requests to `stalls`, and forgets pairs whose peer is down or no longer a
+    /// holder.
     fn check_stalls(&mut self) {
         let now = self.now;
         let Monitor { stalls, exhausted, .. } = &mut self.monitor;
@@ -181,6 +189,7 @@ impl Repair {
         exhausted.retain(|pair| is_shared(*pair));
     }
 
+    /// Returns each pair of a partition and a peer from which rows may still have to come.
     fn open_sources(&self) -> Vec<OpenSource> {
         let source = |pair: ReplicaPair, need| OpenSource { partition: pair.0, peer: pair.1, need };
         let may_give = |pair: &ReplicaPair| {
@@ -193,9 +202,11 @@ impl Repair {
                 SourceNeed::Transfer
             }
         };
+        // The pulls that rebalancing waits for.
         let mut sources: Vec<_> =
             self.schedule.open_pulls().map(|pair| source(pair, need(pair))).collect();
 
+        // The pairs that this process has never found equal.
         let mut checked: Option<BTreeSet<Partition>> = None;
         for (partition, peer, _) in
             self.clean().filter(|(of, peer, clean)| clean.at.is_none() && may_give(&(*of, *peer)))
@@ -211,6 +222,7 @@ impl Repair {
             sources.push(source((partition, peer), need));
         }
 
+        // The pairs that are being walked, or whose last walk has failed.
         for (peer, exchange) in self.exchanges.iter().filter(|(_, exchange)| exchange.has_walked())
         {
             sources.extend(
@@ -252,5 +264,6 @@ const fn kind_of(tag: Tag) -> FailedStepKind {
     if tag.page().is_some() { FailedStepKind::Walk } else { FailedStepKind::Cut }
 }
 
-/// Guess: as often as an operator looks.
+/// Time between two checks. Guess: about as often as an operator looks. A shorter one sends more
+/// requests for sizes; a longer one shows older progress.
 const CHECK_PERIOD: Duration = Duration::from_secs(2);

@@ -20,8 +20,8 @@ pub(super) struct ProgressMeter {
     pub(super) sizes: SortedMap<NodeId, BTreeMap<Partition, u64>>,
     /// Bytes of the objects that this node's walks have moved.
     pub(super) moved_bytes: u64,
-    /// The most that each partition has lacked. It also shows what has arrived by the walks of
-    /// peers.
+    /// The most bytes that each partition has lacked. The drop from there measures what has
+    /// arrived, also by walks that peers began.
     peaks: BTreeMap<Partition, u64>,
     samples: VecDeque<(Instant, RepairProgress)>,
 }
@@ -93,6 +93,8 @@ impl ProgressMeter {
         {
             let seconds = to.since(*from).as_secs();
             let bytes = last.bytes_done.saturating_sub(first.bytes_done);
+            // Sizes do not show rows that are merely outdated. If no bytes seem to be left,
+            // estimate by the number of partitions.
             let (left, done) = match progress.bytes_left {
                 0 => (progress.left, last.done.saturating_sub(first.done)),
                 bytes_left => (bytes_left, bytes),
@@ -137,7 +139,8 @@ pub(super) fn within_limit(progress: RepairProgress, bytes_per_s: u64) -> Repair
     RepairProgress { bytes_per_s: progress.bytes_per_s.min(bytes_per_s), seconds_left, ..progress }
 }
 
-/// Guess: longer than the pauses for flushes, and short enough to follow the load of clients.
+/// The time over which the speed is averaged. Guess: with a shorter one, the estimate jumps at each
+/// pause for a flush; with a longer one, it follows the load of clients too slowly.
 const SPEED_WINDOW: Duration = Duration::from_mins(1);
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
-//! Restoring ranges that are in quarantine. Rows may be missing there, and their keys are unknown.
+//! Restores ranges that are in *quarantine*: their rows do not add up to the sum in the Merkle
+//! tree, so rows may be missing, and their keys are unknown.
 //!
-//! Shape: when the loss is counted, enough other holders list their keys, a page at a time. Each
-//! key is restored like a damaged row (`heal`). Pages descend, because a scan begins after a key,
-//! and a range ends before one.
+//! Once the loss is counted (see `heal`), enough other holders list their keys in the range, a page
+//! at a time. Each key is then restored like a damaged row. The pages go from the last key to the
+//! first: the end of a range is exclusive, and so is the start of a scan.
+//!
 //! Source: docs/design/repair.md#damaged-ranges.
-//! Invariant: a key is released only when it is restored, or no list has it. Without other holders
-//! the loss is final, and only consistent keyspaces stay in quarantine.
+//! Invariant: a key is released from quarantine only when it is restored, or no list has it.
+//! Without other holders the loss is final, and only consistent keyspaces stay in quarantine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -59,6 +61,7 @@ impl RangeHeal {
         partition: Partition,
         keyspaces: &BTreeSet<KeyspaceId>,
     ) -> Option<PeerScan> {
+        // A scan covers one keyspace. Find the last part of a span that lies in a known one.
         let (keyspace, span) = loop {
             let span = self.left.last()?;
             match keyspaces
@@ -122,6 +125,9 @@ impl RangeHeal {
     pub(super) fn turn_page(&mut self) -> BTreeMap<RowKey, BTreeSet<NodeId>> {
         let mut keys = BTreeMap::<_, BTreeSet<_>>::new();
         let Some((scan, span)) = self.scan.take().zip(self.left.last_mut()) else { return keys };
+
+        // The holders' pages end at different keys. Only the part that all of them cover is
+        // complete.
         let ends = self
             .sources
             .responses

@@ -1,9 +1,10 @@
 //! Repair between regions. A peer in another region is *far*, and a holder in this one is a
 //! *neighbor*.
 //!
-//! Shape: missed writes cross by walks, which send only what the other side lacks. `gateways`
-//! orders them so that a row enters a region once. `lag` tracks what a region has not confirmed,
-//! and proves a sync.
+//! Links between regions are slow and costly. So missed writes do not cross them by hinted handoff,
+//! but by anti-entropy, which sends only what the other side lacks. `gateways` orders the walks so
+//! that a row enters a region once. `lag` tracks what a region has not confirmed, and carries out a
+//! *sync*: an operator's request to bring all regions up to date.
 //! Source: docs/design/regions.md#repair-and-lag.
 //! Invariant: in a cluster with one region, all state here is empty.
 
@@ -57,8 +58,8 @@ impl RegionMap {
             return map;
         }
         for partition in partitions.filter(|partition| !partition.class.is_spread) {
-            // New holders come last. As gateways they would fetch from afar what their neighbors
-            // have.
+            // New holders come last. As gateways they would fetch from another region what their
+            // neighbors already have.
             let mut holders = rings.owners(partition);
             holders.sort_by_key(|node| {
                 !rings.older().iter().all(|ring| ring.preference(partition).is_primary(*node))

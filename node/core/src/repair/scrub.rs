@@ -72,8 +72,8 @@ impl Scrub {
         now: Instant,
         mut held: impl Iterator<Item = Partition> + Clone,
     ) -> Option<ScrubRequest> {
-        // If no result came in time, the store has failed. One that stays failed must not hold up
-        // the others.
+        // If no result came in time, the store has failed. Repeat the step once. If that fails too,
+        // skip the partition, so that it does not hold up the others.
         let is_lost = self.open.take_if(|(_, until)| *until <= now).is_some();
         if let Some(step) = self.repeatable.take_if(|_| is_lost) {
             self.open = Some((step.partition, now + VERIFY_MAX));
@@ -87,6 +87,8 @@ impl Scrub {
         if self.open.is_some() || self.next_at().is_none_or(|at| now < at) {
             return None;
         }
+
+        // Continue the current partition if this node still holds it. Otherwise begin the next one.
         self.share = self.period / u32::try_from(held.clone().count().max(1)).unwrap_or(u32::MAX);
         let rest = self
             .rest
@@ -151,9 +153,11 @@ impl Repair {
     }
 }
 
-/// Longest wait for a result. Guess: a step takes seconds on the slowest disk.
+/// Longest wait for a result. Guess: a step takes seconds on the slowest disk. A shorter wait could
+/// skip partitions on a busy disk; a longer one halts the scrub for longer after a failure.
 const VERIFY_MAX: Duration = Duration::from_secs(300);
-/// Longest pause between two steps. Guess: clients do not notice 4 MiB of reads a second.
+/// Longest pause between two steps. Guess: clients do not notice 4 MiB of reads a second. A shorter
+/// pause takes more of the disk from them; a longer one only draws out each partition.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Least time between two writes of the position. A restart repeats the steps of this time.
 const STORE_PERIOD: Duration = Duration::from_mins(10);

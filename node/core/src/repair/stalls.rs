@@ -1,10 +1,13 @@
-//! Finds repairs that make no progress.
+//! Finds repairs that make no progress, so that operators can be warned.
 //!
-//! Shape: a failure of a partition with a peer begins a `Setback`. A verdict without a failure ends
-//! it, and progress restarts its clock. Each attempt walks from the start and finds a few recent
-//! writes, so a response alone is no progress.
+//! When the comparison of a partition with a peer fails, a `Setback` begins. A verdict without a
+//! failure ends it, and progress restarts its clock. If it still fails after `STALL_AFTER`, the
+//! repair is *stalled*. A mere response is no progress: each attempt walks from the start and finds
+//! a few recent writes, even if it always fails at the same row.
+//!
 //! Source: docs/design/repair.md#stalled-repair.
-//! Invariant: only a failure makes a repair stalled, never the passing of time.
+//! Invariant: only a failure makes a repair stalled, never the passing of time, because a partition
+//! may just be waiting for its turn or for the rate limit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,7 +37,7 @@ pub(super) struct FailedStep {
     pub(super) at: Instant,
     /// The node at fault.
     pub(super) node: NodeId,
-    /// The words that follow its name.
+    /// What went wrong, as the rest of a sentence that begins with the node's name.
     pub(super) fault: String,
     pub(super) kind: FailedStepKind,
 }
@@ -73,7 +76,9 @@ impl Stalls {
         setback.merged_count = 0;
         setback.successes_count = successes_count;
 
-        // If all walks with a peer time out one after the other, none is tried again for long.
+        // If all walks with a peer time out one after the other, it takes long until any is tried
+        // again. So this failure also renews the peer's other setbacks, if nothing has succeeded
+        // since they failed.
         if step.kind == FailedStepKind::Walk {
             let unrelieved = self
                 .setbacks
@@ -177,12 +182,14 @@ impl Stalls {
 
 /// The fault of a node whose step has timed out.
 pub(super) const SILENT: &str = "does not respond in time";
-/// Longer than a peer puts off a returning node for hinted handoff.
+/// How long a repair must fail to count as stalled. It is longer than a peer refuses anti-entropy
+/// while it delivers hints to a returning node.
 const STALL_AFTER: Duration = Duration::from_secs(90);
 /// Longer than the delay before an attempt and all its timeouts.
 const RETRIED_WITHIN: Duration = Duration::from_mins(2);
-/// An attempt that merges this many objects makes progress, wherever they are. Guess: more than are
-/// in flight at a cut.
+/// An attempt that merges this many objects makes progress, wherever they are. Guess: more than the
+/// writes in flight at a cut. A smaller value would take those for progress and hide a stall; a
+/// larger one would report slow repairs as stalled.
 const PROGRESS_COUNT_MIN: u64 = 1_000;
 
 #[cfg(test)]

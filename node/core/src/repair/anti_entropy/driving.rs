@@ -14,6 +14,19 @@ use super::step::{ExchangeAction, ExchangeSide, PartitionVerdict, StepEnd, Tag, 
 use crate::repair::calls::{CallPurpose, ExchangeId, RepairCall};
 use crate::repair::{CALL_MAX, Moved, NEVER, Repair, RepairEffect};
 
+/// Whether another exchange may begin with a peer in this region, and with one in another region.
+#[derive(Clone, Copy, Debug)]
+struct ExchangeCapacity {
+    near: bool,
+    far: bool,
+}
+
+impl ExchangeCapacity {
+    const fn allows(self, is_far: bool) -> bool {
+        if is_far { self.far } else { self.near }
+    }
+}
+
 impl Repair {
     /// Returns the running walks, each with its peer.
     pub fn walks(&self) -> impl Iterator<Item = (Partition, NodeId)> {
@@ -29,24 +42,29 @@ impl Repair {
         self.walks().map(|(partition, _)| partition).chain(planned).collect()
     }
 
-    /// Returns whether another exchange may begin with a near peer, and with a far one; `None` if
-    /// with neither. Peers that respond late or never must not keep out the others, nor must a slow
-    /// link to another region.
-    fn capacity(&self) -> Option<[bool; 2]> {
-        let has_room = |is_far: bool| {
-            let is_meant = |node: NodeId| self.regions.map.is_far(node) == is_far;
-            let count = self.exchanges.keys().filter(|node| is_meant(**node)).count();
-            count < EXCHANGES_MAX
-                || count < EXCHANGES_MAX + self.calls.long_waits_count(self.now, is_meant)
-        };
-        let room = [has_room(false), !self.regions.map.far.is_empty() && has_room(true)];
-        room.contains(&true).then_some(room)
+    /// Returns with which peers another exchange may begin; `None` if with none.
+    fn capacity(&self) -> Option<ExchangeCapacity> {
+        let near = self.has_capacity(false);
+        let far = !self.regions.map.far.is_empty() && self.has_capacity(true);
+        (near || far).then_some(ExchangeCapacity { near, far })
+    }
+
+    /// Returns whether another exchange may begin with a peer in this region, or in another one.
+    /// The two kinds count apart, so that a slow link between regions does not hold up local
+    /// repair.
+    fn has_capacity(&self, is_far: bool) -> bool {
+        let is_meant = |node: NodeId| self.regions.map.is_far(node) == is_far;
+        let count = self.exchanges.keys().filter(|node| is_meant(**node)).count();
+        // An exchange that only waits for a slow peer's roots does not count. Such peers must not
+        // keep out the others.
+        count < EXCHANGES_MAX
+            || count < EXCHANGES_MAX + self.calls.long_waits_count(self.now, is_meant)
     }
 
     pub(in crate::repair) fn next_exchange_at(&self) -> Option<Instant> {
-        let room = self.capacity()?;
+        let capacity = self.capacity()?;
         self.schedule.next_at(|node| {
-            self.exchanges.contains_key(&node) || !room[usize::from(self.regions.map.is_far(node))]
+            self.exchanges.contains_key(&node) || !capacity.allows(self.regions.map.is_far(node))
         })
     }
 
@@ -56,10 +74,12 @@ impl Repair {
         let is_walked =
             |partition| self.exchanges.values().flat_map(Exchange::walks).any(|of| of == partition);
         self.schedule.resume(now, is_walked);
-        while let Some(room) = self.capacity()
+
+        // Begin exchanges, at most one with each peer.
+        while let Some(capacity) = self.capacity()
             && let Some((node, partitions)) = self.schedule.take(now, |node| {
                 self.exchanges.contains_key(&node)
-                    || !room[usize::from(self.regions.map.is_far(node))]
+                    || !capacity.allows(self.regions.map.is_far(node))
             })
         {
             self.exchanges_count += 1;
@@ -68,6 +88,8 @@ impl Repair {
             self.exchanges.insert(node, Exchange::new(self.exchanges_count, plan));
         }
 
+        // Send requests only while the rate limit and the pauses for clients allow it. Verdicts are
+        // reported in any case.
         let peers: Vec<NodeId> = self.exchanges.keys().copied().collect();
         let ready_at = self.budget.ready_at(now).max(self.yielding.ready_at());
         self.blocked_until = Some(ready_at).filter(|at| *at > now && !peers.is_empty());
@@ -75,7 +97,7 @@ impl Repair {
             if self.blocked_until.is_none() {
                 self.advance_exchange(peer, out);
             }
-            self.settle(peer, out);
+            self.report_verdicts(peer, out);
         }
     }
 
@@ -94,7 +116,9 @@ impl Repair {
             | CallPurpose::Heal(_)
             | CallPurpose::Sizes => return,
         };
-        // Objects are merged many at a time, so their durations say little.
+
+        // Measure the step, for the pauses that protect clients. Merges of single objects are left
+        // out: many run at once, so their durations say little.
         if response.is_some()
             && (matches!(tag, Tag::Page(_)) || matches!(call.purpose, CallPurpose::Ingest { .. }))
         {
@@ -108,6 +132,7 @@ impl Repair {
         let Some(exchange) =
             self.exchanges.get_mut(&with.peer).filter(|open| open.number == with.number)
         else {
+            // The exchange has ended meanwhile. Release the snapshot that this request has made.
             if let Some(PeerResponse::Repair(RepairResponse::Roots(roots))) = response {
                 self.release(call.to, roots.cut, out);
             }
@@ -125,6 +150,7 @@ impl Repair {
         let applied_count = u64::from(matches!(result, Ok(PeerResponse::Applied(_))));
         let traffic = exchange.on_end(StepEnd { side, tag, result }, &self.states);
 
+        // The size of a response is not known in advance, so the rate limit is charged afterwards.
         self.budget.spend(traffic.moved);
         self.metrics.ingested.add(traffic.ingested);
         self.metrics.redundant.add(traffic.redundant);
@@ -133,7 +159,7 @@ impl Repair {
             self.monitor.stalls.merged(self.now, (page.partition, with.peer), count);
         }
         self.observe_verdicts(with.peer, tag, call.began);
-        self.settle(with.peer, out);
+        self.report_verdicts(with.peer, out);
     }
 
     /// Ends the exchanges with some peers.
@@ -146,7 +172,7 @@ impl Repair {
             if let Some(exchange) = self.exchanges.get_mut(&peer) {
                 exchange.give_up(&WalkFailure::Interrupted);
             }
-            self.settle(peer, out);
+            self.report_verdicts(peer, out);
         }
     }
 
@@ -157,6 +183,7 @@ impl Repair {
         }
     }
 
+    /// Sends the requests that the exchange with `peer` can make now.
     fn advance_exchange(&mut self, peer: NodeId, out: &mut Vec<RepairEffect>) {
         self.states.busy = self
             .walks()
@@ -170,16 +197,18 @@ impl Repair {
         let with = ExchangeId { peer, number: exchange.number };
         let steps = exchange.advance(&self.states);
         self.schedule.defer(peer, exchange.take_deferred());
+
+        // These walks change rows, which outdates this node's snapshots in the other exchanges.
         let walked: Vec<Partition> = exchange.walks().collect();
         for (_, other) in self.exchanges.iter_mut().filter(|(other, _)| **other != peer) {
             other.outdate(&walked);
         }
         for step in steps {
-            self.act(with, step, out);
+            self.perform(with, step, out);
         }
     }
 
-    fn act(&mut self, with: ExchangeId, action: ExchangeAction, out: &mut Vec<RepairEffect>) {
+    fn perform(&mut self, with: ExchangeId, action: ExchangeAction, out: &mut Vec<RepairEffect>) {
         match action {
             ExchangeAction::Request { side, tag, request } => {
                 if let (ExchangeSide::There, PeerRequest::Repair(request)) = (side, &*request) {
@@ -205,7 +234,7 @@ impl Repair {
     }
 
     /// Reports the new verdicts of an exchange, and removes the exchange when it is over.
-    fn settle(&mut self, peer: NodeId, out: &mut Vec<RepairEffect>) {
+    fn report_verdicts(&mut self, peer: NodeId, out: &mut Vec<RepairEffect>) {
         let Some(exchange) = self.exchanges.get_mut(&peer) else { return };
         let id = ExchangeId { peer, number: exchange.number };
         let verdicts = std::mem::take(&mut exchange.verdicts);
@@ -228,6 +257,8 @@ impl Repair {
             {
                 tracing::debug!(?partition, %peer, ?failure, "anti-entropy of a partition failed");
             }
+
+            // Tell rebalancing, if it waits for this partition from this peer.
             let has_failed = !verdict.is_pulled() && verdict != PartitionVerdict::AwaitsGateway;
             if self.schedule.record_verdict(self.now, id, partition, verdict.clone()) {
                 out.push(RepairEffect::Pulled { partition, from: peer });

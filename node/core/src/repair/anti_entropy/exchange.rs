@@ -1,11 +1,24 @@
 //! An anti-entropy exchange: compares several partitions with one peer.
 //!
-//! Shape: both sides make a *cut*, a snapshot of the same moment, and tell the roots of up to
-//! `ROOTS_MAX` partitions. Where the roots differ, a `Walk` begins. When the walks have repaired a
-//! limited number of ranges, the cut is released, and they go on under the next one.
+//! Both sides make a *cut*: each flushes its memtables, keeps a snapshot of its rows, and returns
+//! the Merkle roots of the partitions. A partition with equal roots is done. Each other one gets a
+//! `Walk`.
+//!
+//! ```text
+//!         request the roots            both sides have
+//!         from both sides              responded
+//!  Idle -------------------> Cutting -----------------> Walking
+//!   ^                                                      |
+//!   +---- no page is in flight: release the snapshots -----+
+//! ```
+//!
+//! One cut serves up to `ROOTS_MAX` partitions and a limited number of differing ranges, because a
+//! snapshot keeps the store from reusing space. If work is left, the cycle repeats, and the walks
+//! go on under the next cut. The exchange is over when it is idle and has no partition left.
+//!
 //! Invariants: every partition gets exactly one verdict, unless it is abandoned or deferred. A
-//! partition is walked with one peer at a time, and as a rule under a cut from after its last walk,
-//! so that no row is fetched twice.
+//! partition is walked with one peer at a time, and as a rule under a cut from after its last walk.
+//! Otherwise a node would fetch the same missing rows from each of its peers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,6 +37,7 @@ use super::step::{
 use super::walk::{SharedCut, Walk};
 use super::yielding::Stride;
 
+/// The state of the exchange with one peer.
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {
     /// Later exchanges have greater numbers.
@@ -37,15 +51,16 @@ pub(crate) struct Exchange {
     recut: BTreeSet<Partition>,
     walks: SortedMap<Partition, Walk>,
     pages_count: u64,
-    /// The partitions in which the peer was behind at some cut.
+    /// The partitions for which the peer has said, at some cut, that its region is catching up.
     pub(super) behind_there: BTreeSet<Partition>,
-    /// New verdicts.
+    /// The verdicts that `Repair` has yet to take.
     pub(crate) verdicts: Vec<(Partition, PartitionVerdict)>,
     /// Cuts that are no longer needed.
     pub(super) released: Vec<(ExchangeSide, CutId)>,
 }
 
-/// The partitions to compare, with what is known about them.
+/// The partitions to compare. Only `todo` matters in the plain case; the other fields say when a
+/// walk may be put off, or goes in one direction.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// Partitions without a walk that wait for the next cut.
@@ -68,12 +83,37 @@ pub(crate) struct Plan {
 
 #[derive(Debug, Default)]
 enum ExchangeStage {
+    /// The exchange has no cut.
     #[default]
     Idle,
-    /// The roots are requested. A partition that has been taken out since is `None`.
-    Cutting { partitions: Vec<Option<Partition>>, first: Option<(ExchangeSide, CutRoots)> },
-    /// `differing`: the partitions whose walk has not begun.
-    Walking { cut: SharedCut, differing: VecDeque<(Partition, [Root; 2])> },
+    /// Both sides were asked for their roots.
+    Cutting {
+        /// In the order of the request. A partition that has been taken out since is `None`.
+        partitions: Vec<Option<Partition>>,
+        /// The response that has arrived first.
+        first: Option<(ExchangeSide, CutRoots)>,
+    },
+    /// The walks are reading the snapshots.
+    Walking {
+        cut: SharedCut,
+        /// The partitions whose roots differ, and whose walk has not begun.
+        differing: VecDeque<(Partition, RootPair)>,
+    },
+}
+
+/// The roots of one partition on both sides.
+#[derive(Clone, Copy, Debug)]
+struct RootPair {
+    here: Root,
+    there: Root,
+}
+
+/// What follows from the roots of a partition.
+#[derive(Debug)]
+enum RootComparison {
+    /// The exchange is done with the partition.
+    Verdict(PartitionVerdict),
+    NeedsWalk(RootPair),
 }
 
 /// What exchanges need to know of this node.
@@ -97,44 +137,140 @@ impl Exchange {
         Self { number, plan, ..Self::default() }
     }
 
-    /// Returns the steps that are possible now.
+    /// Returns the requests that can be sent now.
     pub(super) fn advance(&mut self, states: &PartitionStates) -> Vec<ExchangeAction> {
-        let mut steps: Vec<_> = std::iter::from_fn(|| self.next_of_walks(states)).collect();
-        if matches!(self.stage, ExchangeStage::Walking { .. }) && self.pages_in_flight() == 0 {
-            self.end_cut();
-        }
-        if !matches!(self.stage, ExchangeStage::Idle) {
-            return steps;
+        let mut steps = Vec::new();
+        while let Some(step) = self.next_of_walks(states) {
+            steps.push(step);
         }
 
-        let free = self.plan.todo.extract_if(.., |partition| !states.busy.contains(partition));
-        let partitions: Vec<Partition> =
-            self.walks.keys().copied().chain(free).take(ROOTS_MAX).collect();
-        if !partitions.is_empty() {
-            let request = RepairRequest::Roots { partitions: partitions.clone() };
-            steps.extend(
-                ExchangeSide::BOTH
-                    .map(|side| ExchangeAction::ask(side, Tag::Roots, request.clone())),
-            );
-            self.stage = ExchangeStage::Cutting {
-                partitions: partitions.into_iter().map(Some).collect(),
-                first: None,
-            };
-            self.outdated.clear();
+        // If no walk could begin a page, this cut has served all that it can.
+        if self.has_cut() && self.pages_in_flight() == 0 {
+            self.end_cut();
+        }
+        if matches!(self.stage, ExchangeStage::Idle) {
+            self.request_cut(states, &mut steps);
         }
         steps
     }
 
-    /// Ends an exchange that `advance` has left idle. Returns its partitions, which other exchanges
-    /// are walking.
-    pub(super) fn take_deferred(&mut self) -> Vec<Partition> {
-        if matches!(self.stage, ExchangeStage::Idle) {
-            std::mem::take(&mut self.plan.todo)
-        } else {
-            Vec::new()
+    /// Asks both sides for a cut, if partitions are left. Walks that have begun come first.
+    fn request_cut(&mut self, states: &PartitionStates, steps: &mut Vec<ExchangeAction>) {
+        let free = self.plan.todo.extract_if(.., |partition| !states.busy.contains(partition));
+        let partitions: Vec<Partition> =
+            self.walks.keys().copied().chain(free).take(ROOTS_MAX).collect();
+        if partitions.is_empty() {
+            return;
         }
+
+        for side in ExchangeSide::BOTH {
+            let request = RepairRequest::Roots { partitions: partitions.clone() };
+            steps.push(ExchangeAction::ask(side, Tag::Roots, request));
+        }
+        let partitions = partitions.into_iter().map(Some).collect();
+        self.stage = ExchangeStage::Cutting { partitions, first: None };
+        self.outdated.clear();
     }
 
+    /// Handles the response to a request, or its timeout. Returns what it has moved.
+    pub(super) fn on_end(&mut self, end: StepEnd, states: &PartitionStates) -> ObjectTraffic {
+        let mut traffic = ObjectTraffic::default();
+        let Some(page) = end.tag.page() else {
+            // Without both sides' roots, no partition can be compared.
+            if let Err(failure) = self.on_roots(end, states) {
+                self.give_up(&failure);
+            }
+            return traffic;
+        };
+
+        if let ExchangeStage::Walking { cut, .. } = &mut self.stage
+            && let Some(walk) = self.walks.get_mut(&page.partition)
+            && let Some(verdict) = walk.on_end(end, cut, states, &mut traffic)
+        {
+            self.verdicts.push((page.partition, verdict));
+            self.walks.remove(&page.partition);
+        }
+        traffic
+    }
+
+    /// Takes the roots of one side. With those of both, compares them and moves on to `Walking`.
+    fn on_roots(
+        &mut self,
+        StepEnd { side, result, .. }: StepEnd,
+        states: &PartitionStates,
+    ) -> Result<(), WalkFailure> {
+        let ExchangeStage::Cutting { partitions, first } = &mut self.stage else { return Ok(()) };
+        let PeerResponse::Repair(RepairResponse::Roots(roots)) = result? else {
+            return Err(WalkFailure::Unmergeable);
+        };
+        if roots.roots.len() != partitions.len() {
+            return Err(WalkFailure::Unmergeable);
+        }
+        let (here, there) = match first.take() {
+            Some((ExchangeSide::Here, here)) => (here, roots),
+            Some((ExchangeSide::There, there)) => (roots, there),
+            None => {
+                *first = Some((side, roots));
+                return Ok(());
+            }
+        };
+
+        let is_purging = here.is_purging || there.is_purging;
+        let mut differing = VecDeque::new();
+        let roots = here.roots.into_iter().zip(there.roots);
+        for (partition, (ours, theirs)) in std::mem::take(partitions).into_iter().zip(roots) {
+            let Some(partition) = partition else { continue };
+            if theirs.is_some_and(|root| root.is_behind) {
+                self.behind_there.insert(partition);
+            }
+            match self.compare(partition, [ours, theirs], is_purging, states) {
+                RootComparison::Verdict(verdict) => {
+                    self.walks.remove(&partition);
+                    self.verdicts.push((partition, verdict));
+                }
+                RootComparison::NeedsWalk(roots) => match self.walks.get_mut(&partition) {
+                    Some(walk) => walk.resume(),
+                    None => differing.push_back((partition, roots)),
+                },
+            }
+        }
+
+        let cut =
+            SharedCut { ids: [here.cut, there.cut], ranges_left: states.cut_ranges_max.max(1) };
+        self.stage = ExchangeStage::Walking { cut, differing };
+        Ok(())
+    }
+
+    /// Compares the roots of a partition. A side that cannot serve the partition has no root.
+    fn compare(
+        &self,
+        partition: Partition,
+        [here, there]: [Option<Root>; 2],
+        is_purging: bool,
+        states: &PartitionStates,
+    ) -> RootComparison {
+        let Some(here) = here else {
+            return RootComparison::Verdict(PartitionVerdict::Failed(WalkFailure::Interrupted));
+        };
+        let Some(there) = there else { return RootComparison::Verdict(PartitionVerdict::Absent) };
+
+        // A tree with a damaged range has no hash, and equals nothing.
+        if here.hash.is_some() && here.hash == there.hash {
+            return RootComparison::Verdict(PartitionVerdict::Clean);
+        }
+
+        // A walk that has begun under an earlier cut is always continued.
+        let roots = RootPair { here, there };
+        if !self.walks.contains_key(&partition)
+            && let Some(verdict) = self.reason_to_skip_walk(partition, roots, is_purging, states)
+        {
+            return RootComparison::Verdict(verdict);
+        }
+        RootComparison::NeedsWalk(roots)
+    }
+
+    /// Returns the next request of the walks: of a page in flight, of a new page, or of a new walk,
+    /// in this order of preference.
     fn next_of_walks(&mut self, states: &PartitionStates) -> Option<ExchangeAction> {
         let has_room = self.pages_in_flight() < states.stride.pages_max;
         let ExchangeStage::Walking { cut, differing } = &mut self.stage else { return None };
@@ -152,44 +288,69 @@ impl Exchange {
             if step.is_some() || cut.ranges_left == 0 {
                 return step;
             }
+
+            // The running walks have no open span to spare. Begin another walk.
             let (partition, roots) = differing.pop_front()?;
-            let is_fetch = self.plan.is_far && roots[0].is_behind;
-            // A neighbor may have become the gateway since the cut.
-            if states.busy.contains(&partition)
+            let is_fetch = self.plan.is_far && roots.here.is_behind;
+            let must_wait = states.busy.contains(&partition)
+                // Another node of this region may have become the gateway since the cut.
                 || is_fetch && !states.fetching.contains(&partition)
-                || self.outdated.contains(&partition) && (is_fetch || self.recut.insert(partition))
-            {
+                // This node's snapshot lacks what another walk has fetched since.
+                || self.outdated.contains(&partition) && (is_fetch || self.recut.insert(partition));
+            if must_wait {
                 self.plan.todo.push(partition);
-                continue;
+            } else {
+                let merging = self.plan.merging(partition, roots, states.horizon);
+                self.walks.insert(partition, Walk::new(partition, cut, roots.there, merging));
             }
-            let only_gives = self.plan.leftovers.contains(&partition);
-            let only_takes =
-                !only_gives && self.plan.is_far && roots.iter().any(|root| root.is_behind);
-            let merging = Merging {
-                horizon: states.horizon,
-                only_gives,
-                only_takes,
-                is_transfer: roots[0].rows == 0,
-            };
-            self.walks.insert(partition, Walk::new(partition, cut, roots[1], merging));
         }
     }
+}
 
-    /// Handles the end of a step.
-    pub(super) fn on_end(&mut self, end: StepEnd, states: &PartitionStates) -> ObjectTraffic {
-        let mut traffic = ObjectTraffic::default();
-        let Some(page) = end.tag.page() else {
-            self.on_roots(end, states).unwrap_or_else(|failure| self.give_up(&failure));
-            return traffic;
-        };
-        if let ExchangeStage::Walking { cut, .. } = &mut self.stage
-            && let Some(walk) = self.walks.get_mut(&page.partition)
-            && let Some(verdict) = walk.on_end(end, cut, states, &mut traffic)
-        {
-            self.verdicts.push((page.partition, verdict));
-            self.walks.remove(&page.partition);
+// Walks that are put off, and exchanges that end early.
+impl Exchange {
+    /// Returns the verdict for a partition whose roots differ, if a walk now would mostly waste
+    /// work.
+    fn reason_to_skip_walk(
+        &self,
+        partition: Partition,
+        RootPair { here, there }: RootPair,
+        is_purging: bool,
+        states: &PartitionStates,
+    ) -> Option<PartitionVerdict> {
+        // Each tombstone that only one side has purged so far would look like a difference.
+        if is_purging && self.plan.optional.contains(&partition) {
+            return Some(PartitionVerdict::Postponed);
         }
-        traffic
+
+        // When this region catches up, only its gateway fetches the rows from other regions.
+        if self.plan.is_far && here.is_behind {
+            let is_gateway = states.fetching.contains(&partition);
+            return (!is_gateway).then_some(PartitionVerdict::AwaitsGateway);
+        }
+
+        // The remaining cases leave the work to the peer, so it must compare the partition, too.
+        if !self.plan.mutual.contains(&partition) {
+            return None;
+        }
+        let is_filling = fills_itself(&there, &here) && !self.plan.backlogs.contains(&partition);
+        if is_filling || self.plan.is_far && there.is_behind {
+            return Some(PartitionVerdict::Fills);
+        }
+        if backs_off(&here, &there) && !self.plan.overdue.contains(&partition) {
+            return Some(PartitionVerdict::BackedOff);
+        }
+        None
+    }
+
+    /// Ends an exchange that `advance` has left idle. Returns its partitions, which other exchanges
+    /// are walking.
+    pub(super) fn take_deferred(&mut self) -> Vec<Partition> {
+        if matches!(self.stage, ExchangeStage::Idle) {
+            std::mem::take(&mut self.plan.todo)
+        } else {
+            Vec::new()
+        }
     }
 
     /// Ends the exchange: all partitions without a verdict have failed.
@@ -200,7 +361,8 @@ impl Exchange {
         self.verdicts.extend(self.plan.todo.drain(..).map(failed));
     }
 
-    /// Lets those of some partitions fail whose first cut was already requested.
+    /// Fails the selected partitions if their comparison has begun. Those that still wait for a cut
+    /// have read nothing that could be outdated.
     pub(super) fn fail(&mut self, which: impl Fn(Partition) -> bool, failure: &WalkFailure) {
         for partition in self.take_out(which) {
             self.verdicts.push((partition, PartitionVerdict::Failed(failure.clone())));
@@ -265,25 +427,24 @@ impl Exchange {
         match &mut self.stage {
             ExchangeStage::Idle => {}
             ExchangeStage::Cutting { partitions, .. } => {
-                taken.extend(
-                    partitions
-                        .iter_mut()
-                        .filter_map(|slot| slot.take_if(|partition| which(*partition))),
-                );
+                // The slots stay, so that the roots of the response still line up.
+                for slot in partitions {
+                    taken.extend(slot.take_if(|partition| which(*partition)));
+                }
             }
             ExchangeStage::Walking { differing, .. } => {
-                taken.extend(
-                    differing
-                        .iter()
-                        .map(|(partition, _)| *partition)
-                        .filter(|partition| which(*partition)),
-                );
+                for (partition, _) in differing.iter() {
+                    if which(*partition) {
+                        taken.insert(*partition);
+                    }
+                }
                 differing.retain(|(partition, _)| !taken.contains(partition));
             }
         }
         taken
     }
 
+    /// Releases the snapshots. Partitions whose walk has not begun are the first in the next cut.
     fn end_cut(&mut self) {
         match std::mem::take(&mut self.stage) {
             ExchangeStage::Idle => {}
@@ -296,86 +457,18 @@ impl Exchange {
             }
         }
     }
+}
 
-    fn on_roots(
-        &mut self,
-        StepEnd { side, result, .. }: StepEnd,
-        states: &PartitionStates,
-    ) -> Result<(), WalkFailure> {
-        let ExchangeStage::Cutting { partitions, first } = &mut self.stage else { return Ok(()) };
-        let PeerResponse::Repair(RepairResponse::Roots(roots)) = result? else {
-            return Err(WalkFailure::Unmergeable);
-        };
-        if roots.roots.len() != partitions.len() {
-            return Err(WalkFailure::Unmergeable);
-        }
-        let [here, there] = match first.take() {
-            Some((ExchangeSide::Here, here)) => [here, roots],
-            Some((ExchangeSide::There, there)) => [roots, there],
-            None => {
-                *first = Some((side, roots));
-                return Ok(());
-            }
-        };
-
-        let mut differing = VecDeque::new();
-        let is_purging = here.is_purging || there.is_purging;
-        for (partition, (ours, theirs)) in
-            std::mem::take(partitions).into_iter().zip(here.roots.into_iter().zip(there.roots))
-        {
-            let Some(partition) = partition else { continue };
-            self.behind_there.extend(theirs.filter(|root| root.is_behind).map(|_| partition));
-            match (
-                self.compare(partition, [ours, theirs], is_purging, states),
-                self.walks.get_mut(&partition),
-            ) {
-                (Ok(_), Some(walk)) => walk.resume(),
-                (Ok(roots), None) => differing.push_back((partition, roots)),
-                (Err(verdict), _) => {
-                    self.walks.remove(&partition);
-                    self.verdicts.push((partition, verdict));
-                }
-            }
-        }
-        let cut =
-            SharedCut { ids: [here.cut, there.cut], ranges_left: states.cut_ranges_max.max(1) };
-        self.stage = ExchangeStage::Walking { cut, differing };
-        Ok(())
-    }
-
-    /// Returns the roots if the partition needs a walk, and otherwise its verdict.
-    fn compare(
-        &self,
-        partition: Partition,
-        [here, there]: [Option<Root>; 2],
-        is_purging: bool,
-        states: &PartitionStates,
-    ) -> Result<[Root; 2], PartitionVerdict> {
-        let here = here.ok_or(PartitionVerdict::Failed(WalkFailure::Interrupted))?;
-        let there = there.ok_or(PartitionVerdict::Absent)?;
-
-        let may_wait = !self.walks.contains_key(&partition);
-        let may_leave_to_peer = may_wait && self.plan.mutual.contains(&partition);
-        let is_filling = fills_itself(&there, &here) && !self.plan.backlogs.contains(&partition);
-        if here.hash.is_some() && here.hash == there.hash {
-            Err(PartitionVerdict::Clean)
-        } else if may_wait && is_purging && self.plan.optional.contains(&partition) {
-            Err(PartitionVerdict::Postponed)
-        } else if may_wait && self.plan.is_far && here.is_behind {
-            if states.fetching.contains(&partition) {
-                Ok([here, there])
-            } else {
-                Err(PartitionVerdict::AwaitsGateway)
-            }
-        } else if may_leave_to_peer && (is_filling || self.plan.is_far && there.is_behind) {
-            Err(PartitionVerdict::Fills)
-        } else if may_leave_to_peer
-            && !self.plan.overdue.contains(&partition)
-            && backs_off(&here, &there)
-        {
-            Err(PartitionVerdict::BackedOff)
-        } else {
-            Ok([here, there])
+impl Plan {
+    /// Decides how the walk of a partition merges rows. Usually they go in both directions.
+    fn merging(&self, partition: Partition, roots: RootPair, horizon: Day) -> Merging {
+        let only_gives = self.leftovers.contains(&partition);
+        let is_region_behind = self.is_far && (roots.here.is_behind || roots.there.is_behind);
+        Merging {
+            horizon,
+            only_gives,
+            only_takes: !only_gives && is_region_behind,
+            is_transfer: roots.here.rows == 0,
         }
     }
 }
@@ -393,7 +486,9 @@ const fn backs_off(here: &Root, there: &Root) -> bool {
     there.is_walking && here.rows >= BACKOFF_ROWS_MIN && !fills_itself(here, there)
 }
 
-/// Guess: with fewer rows, a second walk costs less than another cut.
+/// The fewest rows of a partition for which a node waits for the peer's walk. Guess: with a smaller
+/// value, nodes would pay for another cut to save a cheap walk; with a larger one, both sides would
+/// more often find and send the same differences.
 const BACKOFF_ROWS_MIN: u64 = 10_000;
-/// Fewer rows are sent object by object.
+/// The fewest missing rows that a peer is left to fetch itself. Fewer are sent one by one.
 const FILLED_MIN: u64 = 64;

@@ -1,10 +1,19 @@
 //! The last step of a walk: merges the rows of one page that differ.
 //!
-//! Shape: rows that only the peer has are ingested together, without the WAL. For each other key
-//! there is a *case*: this node reads its own object, and sends each side what it lacks. So does it
-//! for the rows that its replica refuses to ingest.
-//! Invariants: at most `CASES_MAX` cases are open, and only a few while objects are heavy. A case
-//! ends when both sides have synced their parts. If one fails, the others are merged nevertheless.
+//! If this node has the key, it reads its own object, merges the peer's into it, and sends each
+//! side what that side lacks. If only the peer has the key, its object is simply applied here.
+//!
+//! ```text
+//!  key here, or on both sides ---> Reading ---> Joining ---> done, when each side has synced
+//!  key only at the peer -------------------------^
+//!  many keys only at the peer ---> Ingesting ---> done; if refused, each key goes to Joining
+//! ```
+//!
+//! *Ingesting* writes many new rows straight into the rows file, without the WAL. That is what
+//! makes the transfer of a whole partition fast.
+//!
+//! Invariants: at most `MERGES_MAX` merges are open, and only a few while objects are large. If one
+//! fails, the others go on, so that one bad row does not keep a partition from being repaired.
 
 use std::collections::VecDeque;
 
@@ -22,15 +31,16 @@ use super::step::{ExchangeAction, ObjectTraffic, Omissions, PageId, StepEnd, Tag
 use crate::repair::rate_limit::Moved;
 use crate::rules::Rule;
 
+/// The merge of the differing rows of one page.
 #[derive(Debug)]
 pub(super) struct Objects {
     page: PageId,
     todo: VecDeque<(RowKey, FoundOn)>,
-    cases: SortedMap<u32, Case>,
-    /// The steps that open cases take next.
+    merges: SortedMap<u32, RowMerge>,
+    /// The requests that open merges have yet to send.
     steps: VecDeque<ExchangeAction>,
-    cases_count: u32,
-    /// The light objects since the last heavy one. Each allows one more open case.
+    merges_count: u32,
+    /// The number of small objects since the last large one. Each allows one more open merge.
     light_count: usize,
     merging: Merging,
 }
@@ -56,18 +66,15 @@ pub(super) enum FoundOn {
     Both(Bytes),
 }
 
+/// The stage of an open merge. The header of this module has the diagram.
 #[derive(Debug)]
-enum Case {
+enum RowMerge {
+    /// These new rows are being written together.
     Ingesting(Vec<(RowKey, Bytes)>),
     /// This node reads its own object, to merge it with the peer's.
-    Reading {
-        key: RowKey,
-        theirs: Option<Bytes>,
-    },
+    Reading { key: RowKey, theirs: Option<Bytes> },
     /// Each side was sent what it lacks; `left` sides have not responded yet.
-    Joining {
-        left: usize,
-    },
+    Joining { left: usize },
 }
 
 impl Objects {
@@ -79,20 +86,20 @@ impl Objects {
         new: Vec<(RowKey, Bytes)>,
         merging: Merging,
     ) -> Self {
-        let (cases, steps) = Default::default();
         let mut objects = Self {
             page,
             todo: differing.into(),
-            cases,
-            steps,
-            cases_count: 0,
+            merges: SortedMap::new(),
+            steps: VecDeque::new(),
+            merges_count: 0,
             light_count: 0,
             merging,
         };
-        if new.len() >= if merging.is_transfer { 1 } else { INGESTED_ROWS_MIN } {
+        let ingested_rows_min = if merging.is_transfer { 1 } else { INGESTED_ROWS_MIN };
+        if new.len() >= ingested_rows_min {
             let tag = Tag::Object(page, 0);
             objects.steps.push_back(ExchangeAction::Ingest { tag, rows: new.clone() });
-            objects.cases.insert(0, Case::Ingesting(new));
+            objects.merges.insert(0, RowMerge::Ingesting(new));
         } else {
             objects.apply_each(new);
         }
@@ -100,13 +107,14 @@ impl Objects {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.todo.is_empty() && self.cases.is_empty() && self.steps.is_empty()
+        self.todo.is_empty() && self.merges.is_empty() && self.steps.is_empty()
     }
 
+    /// Returns the next request to send. Opens another merge if there is room for one.
     pub(super) fn next(&mut self) -> Option<ExchangeAction> {
-        if self.steps.is_empty() && self.cases.len() < CASES_MAX.min(1 + self.light_count) {
+        if self.steps.is_empty() && self.merges.len() < MERGES_MAX.min(1 + self.light_count) {
             let (key, found) = self.todo.pop_front()?;
-            self.cases_count += 1;
+            self.merges_count += 1;
             match found {
                 FoundOn::Here => self.read_own(key, None),
                 FoundOn::Both(theirs) => self.read_own(key, Some(theirs)),
@@ -114,14 +122,14 @@ impl Objects {
                     self.note_weight(
                         Object::decode_shared(&theirs).map_or(0, |object| object.weight()),
                     );
-                    self.apply(self.cases_count, &key, vec![(Here, theirs)]);
+                    self.apply(self.merges_count, &key, vec![(Here, theirs)]);
                 }
             }
         }
         self.steps.pop_front()
     }
 
-    /// Continues the case with this number.
+    /// Handles the response to a request of the merge with this number.
     pub(super) fn on_end(
         &mut self,
         number: u32,
@@ -129,39 +137,40 @@ impl Objects {
         omissions: &mut Omissions,
         traffic: &mut ObjectTraffic,
     ) {
-        let Some(case) = self.cases.remove(&number) else { return };
-        if let Case::Joining { left: left @ 2.. } = case {
-            self.cases.insert(number, Case::Joining { left: left - 1 });
+        let Some(stage) = self.merges.remove(&number) else { return };
+        // If both sides were sent a delta, the merge stays open for the second response.
+        if let RowMerge::Joining { left: left @ 2.. } = stage {
+            self.merges.insert(number, RowMerge::Joining { left: left - 1 });
         }
-        match (case, end.result) {
-            (Case::Ingesting(rows), Ok(_)) => {
-                for (key, row) in rows.iter() {
+
+        match (stage, end.result) {
+            // Both objects are at hand now. Send each side what it lacks.
+            (RowMerge::Reading { key, theirs }, Ok(PeerResponse::State { object, .. })) => {
+                let Some(mut deltas) = self.missing_deltas(&key, &object, theirs.as_ref()) else {
+                    return omissions.note(Here, WalkFailure::Unmergeable);
+                };
+                if let Some(theirs) = &theirs
+                    && deltas.iter().all(|(side, _)| *side == There)
+                {
+                    traffic.redundant.add(size(&key, theirs));
+                }
+                if let Some((_, delta)) = deltas.pop_if(|(side, _)| *side == There)
+                    && self.may_send_to_peer(&delta, omissions)
+                {
+                    traffic.moved.add(size(&key, &delta));
+                    deltas.push((There, delta));
+                }
+                self.apply(number, &key, deltas);
+            }
+            (RowMerge::Joining { .. }, Ok(PeerResponse::Applied(_))) => {}
+
+            (RowMerge::Ingesting(rows), Ok(_)) => {
+                for (key, row) in &rows {
                     traffic.ingested.add(size(key, row));
                 }
             }
-            (Case::Ingesting(rows), Err(_)) => self.apply_each(rows),
-            (Case::Joining { .. }, Ok(PeerResponse::Applied(_))) => {}
-            (Case::Reading { key, theirs }, Ok(PeerResponse::State { object, .. })) => {
-                let Some(mut lacks) = self.lacks(&key, &object, theirs.as_ref()) else {
-                    return omissions.note(Here, WalkFailure::Unmergeable);
-                };
-                if let Some(theirs) =
-                    theirs.filter(|_| lacks.iter().all(|(side, _)| *side == There))
-                {
-                    traffic.redundant.add(size(&key, &theirs));
-                }
-                if let Some((_, delta)) = lacks.pop_if(|(side, _)| *side == There) {
-                    if self.merging.only_takes {
-                        omissions.note(There, WalkFailure::LeftToPeer);
-                    } else if delta.len() > PAGE_OBJECT_BYTES_MAX as usize {
-                        omissions.has_too_large = true;
-                    } else if !omissions.is_full(There) {
-                        traffic.moved.add(size(&key, &delta));
-                        lacks.push((There, delta));
-                    }
-                }
-                self.apply(number, &key, lacks);
-            }
+            (RowMerge::Ingesting(rows), Err(_)) => self.apply_each(rows),
+
             // The keyspace was deleted in the meantime, so the object is no longer needed.
             (
                 _,
@@ -169,19 +178,36 @@ impl Objects {
             ) => {}
             // This node's own row is damaged and will be restored (`heal`). The peer's object is
             // merged nevertheless.
-            (Case::Reading { key, theirs }, Err(WalkFailure::Refused(_, Refusal::NotSynced))) => {
+            (
+                RowMerge::Reading { key, theirs },
+                Err(WalkFailure::Refused(_, Refusal::NotSynced)),
+            ) => {
                 omissions.note(There, WalkFailure::Damaged(Here));
                 self.apply(number, &key, theirs.map(|theirs| (Here, theirs)).into_iter().collect());
             }
-            (Case::Joining { .. }, _) if end.side == There && Rule::PushesAreSynced.is_broken() => {
-            }
-            (Case::Reading { .. } | Case::Joining { .. }, result) => {
+            (RowMerge::Joining { .. }, _)
+                if end.side == There && Rule::PushesAreSynced.is_broken() => {}
+            (RowMerge::Reading { .. } | RowMerge::Joining { .. }, result) => {
                 omissions.note(end.side, result.err().unwrap_or(WalkFailure::Unmergeable));
             }
         }
     }
 
-    /// The responses of all open cases can arrive at once, and clients wait behind them.
+    /// Returns whether the peer is to be sent a delta that it lacks. If not, `omissions` says why.
+    fn may_send_to_peer(&self, delta: &Bytes, omissions: &mut Omissions) -> bool {
+        if self.merging.only_takes {
+            omissions.note(There, WalkFailure::LeftToPeer);
+            return false;
+        }
+        if delta.len() > PAGE_OBJECT_BYTES_MAX as usize {
+            omissions.has_too_large = true;
+            return false;
+        }
+        !omissions.is_full(There)
+    }
+
+    /// Lets fewer merges be open after a large object. The responses of all open merges can arrive
+    /// at once, and clients would wait while they are processed.
     const fn note_weight(&mut self, weight: usize) {
         self.light_count = if weight > LIGHT_WEIGHT_MAX { 0 } else { self.light_count + 1 };
     }
@@ -189,7 +215,7 @@ impl Objects {
     fn read_own(&mut self, key: RowKey, theirs: Option<Bytes>) {
         self.ask(
             Here,
-            self.cases_count,
+            self.merges_count,
             ReplicaRequest::Get {
                 place: key.place(),
                 have: None,
@@ -197,12 +223,12 @@ impl Objects {
                 footprint: None,
             },
         );
-        self.cases.insert(self.cases_count, Case::Reading { key, theirs });
+        self.merges.insert(self.merges_count, RowMerge::Reading { key, theirs });
     }
 
     /// Returns the delta for each side that lacks something, the peer's last; `None` if an object
     /// is malformed.
-    fn lacks(
+    fn missing_deltas(
         &mut self,
         key: &RowKey,
         ours: &Bytes,
@@ -214,25 +240,29 @@ impl Objects {
 
         let Merging { horizon, only_gives, .. } = self.merging;
         let joined = merge(&ours, &theirs);
-        let mut lacks = Vec::new();
+        let mut deltas = Vec::new();
+        // A side lacks something if the merge differs from its object, unless it differs only by
+        // what that side has purged already.
         if !only_gives && joined != ours && !joined.is_purged_by(&ours, key.keyspace(), horizon) {
-            lacks.push((Here, theirs.delta_for(&ours).encode()));
+            deltas.push((Here, theirs.delta_for(&ours).encode()));
         }
         if joined != theirs && !joined.is_purged_by(&theirs, key.keyspace(), horizon) {
-            lacks.push((There, ours.delta_for(&theirs).encode()));
+            deltas.push((There, ours.delta_for(&theirs).encode()));
         }
-        Some(lacks)
+        Some(deltas)
     }
 
+    /// Queues rows that only the peer has, to be applied one by one.
     fn apply_each(&mut self, rows: Vec<(RowKey, Bytes)>) {
         self.todo.extend(rows.into_iter().map(|(key, object)| (key, FoundOn::There(object))));
     }
 
-    fn apply(&mut self, number: u32, key: &RowKey, lacks: Vec<(ExchangeSide, Bytes)>) {
-        if !lacks.is_empty() {
-            self.cases.insert(number, Case::Joining { left: lacks.len() });
+    /// Asks each side to apply its delta. Without any delta, the merge is done.
+    fn apply(&mut self, number: u32, key: &RowKey, deltas: Vec<(ExchangeSide, Bytes)>) {
+        if !deltas.is_empty() {
+            self.merges.insert(number, RowMerge::Joining { left: deltas.len() });
         }
-        for (side, delta) in lacks {
+        for (side, delta) in deltas {
             self.ask(
                 side,
                 number,
@@ -253,13 +283,14 @@ pub(super) fn size(key: &RowKey, object: &Bytes) -> Moved {
     Moved { bytes: (key.as_bytes().len() + object.len()) as u64, objects: 1 }
 }
 
-/// Most open cases. Guess: enough to hide a round trip, and few enough that a failure wastes
-/// little.
-const CASES_MAX: usize = 32;
+/// Most open merges of a page. Guess: with fewer, the walk mostly waits for round trips; with more,
+/// clients wait behind longer bursts of responses.
+const MERGES_MAX: usize = 32;
 /// Weight of an object whose merge takes a few milliseconds.
 const LIGHT_WEIGHT_MAX: usize = 128 << 10;
-/// Fewer rows share one sync of the WAL, which costs less than a commit of the rows.
-const INGESTED_ROWS_MIN: usize = CASES_MAX;
+/// The fewest rows that are ingested. Fewer are applied one by one: they share one sync of the WAL,
+/// which costs less than a commit of the rows file.
+const INGESTED_ROWS_MIN: usize = MERGES_MAX;
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,10 @@
-//! Which partitions an anti-entropy exchange compares.
+//! Decides which partitions an anti-entropy exchange compares, after changes of the layout.
 //!
-//! Invariant: a partition that this node has given up is in no exchange.
+//! A *leftover* is a partition that this node no longer owns, but keeps until its owners have all
+//! its rows. A *wanted* partition is one that rebalancing needs to pull from a peer.
+//!
+//! Invariant: a partition that this node has dropped is in no exchange, because a walk would copy
+//! all its rows back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,21 +24,26 @@ impl Repair {
                 shared.entry(*node).or_default().insert(*partition);
             }
         }
-        // A walk from before a partition was given away can lack its last writes.
-        let was_left = |partition| self.held.get(partition).is_some_and(|held| held.is_leftover);
-        let left = held
+        // Find the partitions that have just become leftovers. Their earlier walks prove nothing,
+        // because they can lack the last writes.
+        let was_leftover =
+            |partition| self.held.get(partition).is_some_and(|held| held.is_leftover);
+        let new_leftovers = held
             .partitions
             .iter()
-            .filter(|(partition, held)| held.is_leftover && !was_left(*partition));
-        let left: BTreeSet<Partition> = left.map(|(partition, _)| *partition).collect();
-        self.schedule.forget(&left);
+            .filter(|(partition, held)| held.is_leftover && !was_leftover(*partition));
+        let new_leftovers: BTreeSet<Partition> =
+            new_leftovers.map(|(partition, _)| *partition).collect();
+        self.schedule.forget(&new_leftovers);
 
         self.schedule.hold(self.now, &shared);
+
+        // A scrub without a stored position begins at a random partition.
         let index = self.rng.next_u32() as usize % held.partitions.len().max(1);
         self.scrub.begin(self.now, held.partitions.keys().nth(index).copied());
-        self.let_damage_go(&held);
+        self.forget_unheld_damage(&held);
         self.interrupt_walks(|partition| {
-            left.contains(&partition) && !Rule::HandsOverByLaterWalks.is_broken()
+            new_leftovers.contains(&partition) && !Rule::HandsOverByLaterWalks.is_broken()
         });
 
         self.states.keyspaces = held.keyspaces;

@@ -29,7 +29,7 @@ pub(crate) struct Schedule {
     peers: SortedMap<NodeId, PeerSchedule>,
     wanted: SortedMap<(Partition, NodeId), WantedPull>,
     /// Peers that handoff is delivering to.
-    given_to: BTreeSet<NodeId>,
+    receiving_handoff: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -42,11 +42,13 @@ struct PeerSchedule {
     /// Partitions to compare before that, at `soon_at`.
     soon: BTreeSet<Partition>,
     soon_at: Instant,
+    /// When the last exchange began.
     began_at: Option<Instant>,
     /// Partitions in which the peer may lack writes. They are compared at `rests_until`, or with an
-    /// earlier exchange.
+    /// earlier exchange; see `Schedule::suspect`.
     suspected: BTreeSet<Partition>,
     rests_until: Instant,
+    /// Failures in a row, for the exponential backoff.
     failures_count: u32,
     /// Partitions that are compared as soon as their walk with another peer has ended.
     deferred: BTreeSet<Partition>,
@@ -78,8 +80,13 @@ struct WantedPull {
 
 impl Schedule {
     pub(crate) fn new(period: Duration, seed: [u8; 32]) -> Self {
-        let (peers, wanted, given_to) = Default::default();
-        Self { period, rng: ChaCha8Rng::from_seed(seed), peers, wanted, given_to }
+        Self {
+            period,
+            rng: ChaCha8Rng::from_seed(seed),
+            peers: SortedMap::new(),
+            wanted: SortedMap::new(),
+            receiving_handoff: BTreeSet::new(),
+        }
     }
 
     /// Forgets the exchanges of some partitions, so that the next `hold` plans one with each of
@@ -97,7 +104,7 @@ impl Schedule {
             peer.shared.retain(|partition, _| kept.is_some_and(|kept| kept.contains(partition)));
         }
         for (node, partitions) in shared {
-            let due_at = now + self.soonish();
+            let due_at = now + self.random_start_delay();
             let peer = self
                 .peers
                 .or_insert_with(*node, || PeerSchedule { due_at, ..PeerSchedule::default() });
@@ -112,7 +119,7 @@ impl Schedule {
 
     /// Plans an exchange of all shared partitions with a peer that can be reached again.
     pub(crate) fn peer_reachable(&mut self, now: Instant, node: NodeId) {
-        let due_at = now + self.soonish();
+        let due_at = now + self.random_start_delay();
         let peer = self.peers.or_default(&node);
         peer.is_alive = true;
         peer.returned_at = now;
@@ -128,8 +135,8 @@ impl Schedule {
     }
 
     /// Sets the peers that handoff is delivering to. No exchange with them begins.
-    pub(crate) fn wait_for(&mut self, given_to: BTreeSet<NodeId>) {
-        self.given_to = given_to;
+    pub(crate) fn wait_for(&mut self, receiving_handoff: BTreeSet<NodeId>) {
+        self.receiving_handoff = receiving_handoff;
     }
 
     /// Plans an exchange of some partitions with a peer for now.
@@ -174,8 +181,8 @@ impl Schedule {
         peer.failures_count = 0;
     }
 
-    /// Takes back partitions that are being walked with another peer, so that their exchange does
-    /// not hold its place.
+    /// Takes back partitions that are being walked with another peer. Their exchange can then end,
+    /// instead of idling in one of the few places for exchanges.
     pub(crate) fn defer(&mut self, node: NodeId, partitions: Vec<Partition>) {
         self.peers.or_default(&node).deferred.extend(partitions);
     }
@@ -221,9 +228,7 @@ impl Schedule {
 
     /// Returns when the next exchange with a peer that is not busy is due.
     pub(crate) fn next_at(&self, is_busy: impl Fn(NodeId) -> bool) -> Option<Instant> {
-        let free =
-            self.peers.iter().filter(|(node, _)| !is_busy(**node) && !self.given_to.contains(node));
-        free.filter_map(|(_, peer)| peer.next_at()).min()
+        self.earliest(is_busy).map(|(at, _)| at)
     }
 
     /// Returns the peer with the most overdue exchange, without busy peers, and the partitions to
@@ -233,33 +238,31 @@ impl Schedule {
         now: Instant,
         is_busy: impl Fn(NodeId) -> bool,
     ) -> Option<(NodeId, Vec<Partition>)> {
-        let due =
-            self.peers.iter().filter(|(node, _)| !is_busy(**node) && !self.given_to.contains(node));
-        let due =
-            due.filter_map(|(node, peer)| Some((peer.next_at().filter(|at| *at <= now)?, *node)));
-        let (_, node) = due.min()?;
+        let (_, node) = self.earliest(is_busy).filter(|(at, _)| *at <= now)?;
         let again_at = now + self.jittered(self.period);
         let peer = self.peers.get_mut(&node)?;
+
+        // Whatever has made the exchange due, it takes all partitions that wait for this peer.
         peer.soon.append(&mut peer.suspected);
         let mut partitions: Vec<Partition> = std::mem::take(&mut peer.soon).into_iter().collect();
         if peer.due_at <= now {
-            let routine: Vec<_> = peer
-                .shared
-                .iter()
-                .filter(|(partition, _)| partitions.binary_search(partition).is_err())
-                .collect();
-            let is_recent = |at: Instant| at >= peer.returned_at && now.since(at) < POSTPONED_MAX;
-            peer.optional = routine
-                .iter()
-                .filter(|(_, clean)| clean.at.is_some_and(is_recent))
-                .map(|(of, _)| **of)
-                .collect();
-            partitions.extend(routine.into_iter().map(|(partition, _)| *partition));
+            peer.add_routine_partitions(now, &mut partitions);
             peer.due_at = again_at;
         }
         peer.began_at = Some(now);
+
         partitions.sort_by_key(|partition| (!self.is_wanted(*partition, node), *partition));
         Some((node, partitions))
+    }
+
+    /// Returns the peer whose exchange is due first, and when. Peers that are busy, or are
+    /// receiving hinted handoff, are left out.
+    fn earliest(&self, is_busy: impl Fn(NodeId) -> bool) -> Option<(Instant, NodeId)> {
+        self.peers
+            .iter()
+            .filter(|(node, _)| !is_busy(**node) && !self.receiving_handoff.contains(node))
+            .filter_map(|(node, peer)| Some((peer.next_at()?, *node)))
+            .min()
     }
 
     /// Returns those partitions of the last `take` that are compared only as a routine, and were
@@ -268,7 +271,8 @@ impl Schedule {
         self.peers.get_mut(&node).map(|peer| std::mem::take(&mut peer.optional)).unwrap_or_default()
     }
 
-    /// Returns the partitions that no longer wait for the walks of a peer, which may never stop.
+    /// Returns the partitions that have backed off from the peer's walks too often. They must not
+    /// do so again, because the peer may never stop walking.
     pub(crate) fn overdue(&self, node: NodeId) -> BTreeSet<Partition> {
         let backoffs = self.peers.get(&node).into_iter().flat_map(|peer| &peer.backoffs);
         backoffs
@@ -291,7 +295,7 @@ impl Schedule {
         if let Some(began) = peer.began_at.filter(|_| verdict.is_pulled()) {
             peer.rests_until = now + (now.since(began) * REST_FACTOR).min(REST_MAX);
         }
-        let is_again = match verdict {
+        let needs_retry = match verdict {
             PartitionVerdict::BackedOff => {
                 *peer.backoffs.or_default(&partition) += 1;
                 true
@@ -321,9 +325,10 @@ impl Schedule {
             | PartitionVerdict::Fills => true,
         };
 
-        if is_again {
+        if needs_retry {
             let retry_after = self.jittered(RETRY);
             let peer = self.peers.or_default(&node);
+            // All partitions that fail in one exchange count as one failure.
             if peer.soon.is_empty() {
                 peer.failures_count += 1;
                 peer.soon_at = now + retry_after * (1 << peer.failures_count.min(FAILURES_MAX));
@@ -331,6 +336,8 @@ impl Schedule {
             peer.soon.insert(partition);
         }
 
+        // A pull is done only by an exchange that began after it was wanted. An earlier one may
+        // have missed writes, and is followed by another one at once.
         if !verdict.is_pulled() {
             return false;
         }
@@ -363,7 +370,7 @@ impl Schedule {
     }
 
     /// Returns a short random delay, so that not all nodes begin at once.
-    fn soonish(&mut self) -> Duration {
+    fn random_start_delay(&mut self) -> Duration {
         Duration::from_micros(u64::from(self.rng.next_u32()) % SOON_US_MAX)
     }
 
@@ -374,6 +381,23 @@ impl Schedule {
 }
 
 impl PeerSchedule {
+    /// Appends the shared partitions that are not among the sorted `partitions` yet. Notes as
+    /// `optional` those that were equal not long ago, and since the peer has last returned.
+    fn add_routine_partitions(&mut self, now: Instant, partitions: &mut Vec<Partition>) {
+        let urgent_count = partitions.len();
+        self.optional.clear();
+        for (partition, clean) in &self.shared {
+            if partitions[..urgent_count].binary_search(partition).is_ok() {
+                continue;
+            }
+            partitions.push(*partition);
+            if clean.at.is_some_and(|at| at >= self.returned_at && now.since(at) < POSTPONED_MAX) {
+                self.optional.insert(*partition);
+            }
+        }
+    }
+
+    /// Returns when the next exchange is due; `None` while the peer cannot be reached.
     fn next_at(&self) -> Option<Instant> {
         let routine = (!self.shared.is_empty()).then_some(self.due_at);
         let soon = (!self.soon.is_empty()).then_some(self.soon_at);
@@ -400,6 +424,7 @@ const REST_FACTOR: u32 = 4;
 const REST_MAX: Duration = Duration::from_secs(30);
 /// Longest time for which routine exchanges wait for tombstones to be purged.
 const POSTPONED_MAX: Duration = Duration::from_hours(1);
+/// The longest `random_start_delay`.
 const SOON_US_MAX: u64 = 1_000_000;
 
 #[cfg(test)]

@@ -1,11 +1,16 @@
 //! The responding side of anti-entropy: serves roots, pages and sizes of this node's rows, to peers
 //! and to this node's own exchanges.
 //!
-//! Shape: the store does the reading. This module responds with its results, ends the cuts that are
-//! no longer used, and remembers when rows were lost. Requests are numbered from a random start,
-//! and a cut has the number of its request.
-//! Invariants: a page is shown only if this process has made the walk's first cut, and has lost no
-//! row of the partition since. At most `QUERIES_MAX` requests wait.
+//! The store does the reading. This module responds with its results, ends the snapshots (*cuts*)
+//! that are no longer used, and remembers when rows were lost.
+//!
+//! A walk's proof assumes that a range which was once found equal does not lose rows later. So a
+//! page is served only if this process has made the walk's first cut, and has lost no row of the
+//! partition since. To check that without state for each walk, requests are numbered from a random
+//! start, and a cut has the number of its request. A restart or a loss then shows by comparing
+//! numbers.
+//!
+//! At most `QUERIES_MAX` requests wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -67,12 +72,12 @@ struct HeldCut {
 #[derive(Debug)]
 struct OpenQuery<T> {
     from: T,
-    about: About,
+    kind: QueryKind,
     shown: Shown,
 }
 
 #[derive(Debug)]
-enum About {
+enum QueryKind {
     Roots(Vec<Partition>),
     Page { first_cut: CutId },
     Sizes,
@@ -82,8 +87,15 @@ impl<T> RowServer<T> {
     /// Creates a server. `process` is a random number of this process.
     #[must_use]
     pub fn new(process: u64) -> Self {
-        let (queries, lost_at, cuts) = Default::default();
-        Self { queries, last: process / 2, opened_at: process / 2, lost_at, cuts }
+        // Halving leaves room to count up without an overflow.
+        let start = process / 2;
+        Self {
+            queries: SortedMap::new(),
+            last: start,
+            opened_at: start,
+            lost_at: BTreeMap::new(),
+            cuts: SortedMap::new(),
+        }
     }
 
     /// Handles a request. It is refused with `Malformed` if it breaks a limit of the protocol.
@@ -101,7 +113,7 @@ impl<T> RowServer<T> {
         let id = self.last;
         let partitions: Vec<Partition> = shown.shown.iter().copied().collect();
 
-        let (task, about) = match request {
+        let (task, kind) = match request {
             RepairRequest::Release(cut) => {
                 let mut out = Vec::new();
                 if self.cuts.remove(&cut).is_some() {
@@ -121,19 +133,19 @@ impl<T> RowServer<T> {
                     held.ends_at = (now + CUT_IDLE_MAX).min(held.made_at + CUT_AGE_MAX);
                 }
                 let first_cut = request.first_cut;
-                (TreeTask::Read(TreeRead::Page { id, request }), About::Page { first_cut })
+                (TreeTask::Read(TreeRead::Page { id, request }), QueryKind::Page { first_cut })
             }
             RepairRequest::Roots { partitions: requested } => {
-                (TreeTask::Cut(CutId(id), partitions), About::Roots(requested))
+                (TreeTask::Cut(CutId(id), partitions), QueryKind::Roots(requested))
             }
             RepairRequest::Sizes { flushes: true } => {
-                (TreeTask::Cut(CutId(id), partitions), About::Sizes)
+                (TreeTask::Cut(CutId(id), partitions), QueryKind::Sizes)
             }
             RepairRequest::Sizes { flushes: false } => {
-                (TreeTask::Read(TreeRead::Roots { id, cut: None, partitions }), About::Sizes)
+                (TreeTask::Read(TreeRead::Roots { id, cut: None, partitions }), QueryKind::Sizes)
             }
         };
-        let query = OpenQuery { from, about, shown };
+        let query = OpenQuery { from, kind, shown };
         if query.shown.shown.is_empty() {
             // There is nothing to read.
             return vec![self.respond_with_roots(now, id, query, Vec::new())];
@@ -145,9 +157,9 @@ impl<T> RowServer<T> {
     /// Handles `RepairEvent::Tree`. Returns the response, unless the request has ended.
     pub fn on_read(&mut self, now: Instant, id: u64, result: TreeResult) -> Option<ServeEffect<T>> {
         let query = self.queries.remove(&id)?;
-        match (result, &query.about) {
+        match (result, &query.kind) {
             (TreeResult::Roots(roots), _) => Some(self.respond_with_roots(now, id, query, roots)),
-            (TreeResult::Page { partition, page, .. }, About::Page { first_cut })
+            (TreeResult::Page { partition, page, .. }, QueryKind::Page { first_cut })
                 if self.is_intact_since(*first_cut, partition) =>
             {
                 Some(ServeEffect::Respond {
@@ -193,6 +205,7 @@ impl<T> RowServer<T> {
         out
     }
 
+    /// Returns whether this process has made the cut, and has lost no rows of the partition since.
     fn is_intact_since(&self, CutId(number): CutId, partition: Partition) -> bool {
         let is_own =
             self.opened_at < number && number <= self.last || Rule::WalksBelongToStores.is_broken();
@@ -207,11 +220,12 @@ impl<T> RowServer<T> {
         query: OpenQuery<T>,
         roots: Vec<(Partition, Root)>,
     ) -> ServeEffect<T> {
-        let OpenQuery { from, about, shown } = query;
+        let OpenQuery { from, kind, shown } = query;
         let roots: SortedMap<Partition, Root> = roots.into_iter().collect();
-        let response = if let About::Roots(partitions) = about {
+        let response = if let QueryKind::Roots(partitions) = kind {
             let cut = CutId(id);
-            // The first page waits for the flush of the other side.
+            // The idle timeout begins only with the first page, which has to wait for the other
+            // side's flush.
             self.cuts.insert(cut, HeldCut { made_at: now, ends_at: now + CUT_AGE_MAX });
             let root = |partition: &Partition| {
                 let root = roots.get(partition)?;

@@ -1,4 +1,5 @@
-//! The vocabulary of an exchange: its steps, what they have moved, and how they end.
+//! The types that the parts of an exchange share. A *step* is one request to this node or to the
+//! peer, and a *verdict* is the result of the exchange for one partition.
 
 use bytes::Bytes;
 use shoal_protocol::id::Partition;
@@ -29,18 +30,26 @@ pub(crate) struct PageId {
 pub(crate) enum Tag {
     Roots,
     Page(PageId),
-    /// The merge of an object, or an ingestion, with the number of its case.
+    /// A step in the merge of a page's rows, with the number of that merge within the page.
     Object(PageId, u32),
 }
 
 /// The next step of an exchange.
 #[derive(Debug)]
 pub(crate) enum ExchangeAction {
-    Request { side: ExchangeSide, tag: Tag, request: Box<PeerRequest> },
-    Ingest { tag: Tag, rows: Vec<(RowKey, Bytes)> },
+    Request {
+        side: ExchangeSide,
+        tag: Tag,
+        request: Box<PeerRequest>,
+    },
+    /// Write rows that are new to this node straight into its rows file, without the WAL.
+    Ingest {
+        tag: Tag,
+        rows: Vec<(RowKey, Bytes)>,
+    },
 }
 
-/// The end of a step. An ingestion ends with `PeerResponse::Same`.
+/// The response to a step, or its failure. A successful `Ingest` counts as `PeerResponse::Same`.
 #[derive(Debug)]
 pub(crate) struct StepEnd {
     pub(crate) side: ExchangeSide,
@@ -66,7 +75,8 @@ pub(crate) struct ObjectTraffic {
 pub(crate) enum WalkFailure {
     /// The peer was lost, or this node has changed in a way that voids what was compared.
     Interrupted,
-    /// The walk has only pulled, because a region is behind. The peer fetches what it lacks.
+    /// The walk has sent the peer nothing, because one of their regions is catching up. The peer
+    /// fetches what it lacks by a walk of its own.
     LeftToPeer,
     NoResponse(ExchangeSide),
     Refused(ExchangeSide, Refusal),
@@ -76,6 +86,7 @@ pub(crate) enum WalkFailure {
     Damaged(ExchangeSide),
 }
 
+/// The result of an exchange for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PartitionVerdict {
     /// Both sides are equal, or were made equal.
@@ -95,14 +106,16 @@ pub(crate) enum PartitionVerdict {
     /// The peer is walking this large partition itself. A second walk would find the same
     /// differences.
     BackedOff,
-    /// The peer is far, and a neighbor is fetching the partition for this region.
+    /// The peer is in another region, and another node of this region is fetching the partition
+    /// from there (`regions::gateways`).
     AwaitsGateway,
     /// One side is still purging tombstones, which would look like differences.
     Postponed,
     Failed(WalkFailure),
 }
 
-/// The rows that a walk has had to leave out so far.
+/// What a walk has had to leave out so far. It goes on with the other rows, but cannot end as
+/// clean.
 #[derive(Debug, Default)]
 pub(crate) struct Omissions {
     /// For each side, why it may lack something of the other.
@@ -112,6 +125,13 @@ pub(crate) struct Omissions {
 
 impl ExchangeSide {
     pub(crate) const BOTH: [Self; 2] = [Self::Here, Self::There];
+
+    pub(crate) const fn other(self) -> Self {
+        match self {
+            Self::Here => Self::There,
+            Self::There => Self::Here,
+        }
+    }
 }
 
 impl Tag {
@@ -149,18 +169,27 @@ impl Omissions {
         self.lacks[side as usize] == Some(WalkFailure::Refused(side, Refusal::Full))
     }
 
-    /// Returns the verdict on a walk that has ended with these omissions.
+    /// Returns the verdict on a walk that has ended with these omissions. See `Merging` for
+    /// `only_gives`.
     pub(crate) fn verdict(&self, only_gives: bool) -> PartitionVerdict {
-        match self.lacks.clone() {
-            [Some(failure), _] => PartitionVerdict::Failed(failure),
-            [None, Some(failure)] if only_gives => PartitionVerdict::Failed(failure),
-            [None, None] if only_gives && self.has_too_large => {
-                PartitionVerdict::Failed(WalkFailure::Unmergeable)
-            }
-            [None, None] if only_gives => PartitionVerdict::HandedOver,
-            [None, Some(failure)] => PartitionVerdict::OnlyPulled(failure),
-            [None, None] if self.has_too_large => PartitionVerdict::CleanButTooLarge,
-            [None, None] => PartitionVerdict::Clean,
+        let [lacks_here, lacks_there] = self.lacks.clone();
+        if let Some(failure) = lacks_here {
+            return PartitionVerdict::Failed(failure);
+        }
+
+        // This node will delete its copy, so the peer must have every row, without exception.
+        if only_gives {
+            return match lacks_there {
+                Some(failure) => PartitionVerdict::Failed(failure),
+                None if self.has_too_large => PartitionVerdict::Failed(WalkFailure::Unmergeable),
+                None => PartitionVerdict::HandedOver,
+            };
+        }
+
+        match lacks_there {
+            Some(failure) => PartitionVerdict::OnlyPulled(failure),
+            None if self.has_too_large => PartitionVerdict::CleanButTooLarge,
+            None => PartitionVerdict::Clean,
         }
     }
 }

@@ -1,12 +1,16 @@
-//! Lets anti-entropy give way to clients.
+//! Slows anti-entropy down, so that it does not delay clients or overrun a slow link. The
+//! configured rates cannot do that alone, since they do not limit processor time. There are three
+//! mechanisms:
 //!
-//! Shape: while this node serves clients, an exchange has few pages in flight, and small ones.
-//! After each step it is throttled for as long as the step has worked. That time is measured: the
-//! duration of the request, less the round trip to its node. So it includes the processor and the
-//! disk of both sides, and the throttles grow when either side is busy. Each peer also has a
-//! *window*, the bytes of all pages that are requested at once. It shrinks when pages are slow, as
-//! on a narrow link or a cold disk. A request that waits for a flush gets more time if the last one
-//! was slow.
+//! - **Pauses.** While this node serves clients, an exchange has few and small pages in flight (its
+//!   *stride*). After each step it pauses for as long as the step has worked: the duration of the
+//!   request, less the round trip. So the pauses grow when the processor or disk of either side is
+//!   busy.
+//! - **A window** for each peer limits the bytes of all pages in flight. It shrinks when pages are
+//!   slow, as on a narrow link or a cold disk.
+//! - **Timeouts** of requests that wait for a flush grow with the memtables, and with the time that
+//!   the last such request took.
+//!
 //! Source: docs/design/repair.md#giving-way-to-clients.
 //! Invariant: without clients, and on a quick link, only the configured rates limit an exchange.
 
@@ -33,7 +37,7 @@ pub(crate) struct Stride {
 
 #[derive(Debug)]
 pub(crate) struct Yielding {
-    /// When the current span began, and the number of clients' requests until then.
+    /// When the current interval of counting began, and the number of clients' requests until then.
     span: (Instant, u64),
     has_clients: bool,
     /// The shortest duration of a request to each node.
@@ -52,15 +56,14 @@ impl Yielding {
     /// Takes the configured rate. A window holds at most the bytes of one second, so that no burst
     /// exceeds them by much.
     pub(crate) fn new(bytes_per_s: usize) -> Self {
-        let (span, trips, paused_until, windows, flush_waits) = Default::default();
         let mut yielding = Self {
-            span,
+            span: (Instant::default(), 0),
             has_clients: false,
-            trips,
-            paused_until,
+            trips: SortedMap::new(),
+            paused_until: Instant::default(),
             window_bytes_max: 0,
-            windows,
-            flush_waits,
+            windows: SortedMap::new(),
+            flush_waits: SortedMap::new(),
             memtables_bytes: 0,
         };
         yielding.set_rate(bytes_per_s);
@@ -93,14 +96,14 @@ impl Yielding {
 
     /// Returns how long to wait for a response of `node`. A client can make flushes slow, and each
     /// new request waits for a new one.
-    pub(crate) fn patience(&self, node: NodeId, purpose: &CallPurpose) -> Duration {
+    pub(crate) fn timeout(&self, node: NodeId, purpose: &CallPurpose) -> Duration {
         if !purpose.waits_for_flush() {
             return CALL_MAX;
         }
         let expected =
             CALL_MAX + Duration::from_secs((self.memtables_bytes / SLOW_FLUSH_BYTES_PER_S) as u64);
         let waited = self.flush_waits.get(&node).copied().unwrap_or_default();
-        (waited * PATIENCE_FACTOR).max(expected).min(PATIENCE_MAX)
+        (waited * FLUSH_TIMEOUT_FACTOR).max(expected).min(FLUSH_TIMEOUT_MAX)
     }
 
     /// Adapts the window of `node` to the time that a page has taken.
@@ -174,8 +177,9 @@ impl Yielding {
 }
 
 impl Stride {
-    /// Guess: enough pages that their round trips overlap, and few enough for the memory that they
-    /// take. A page fits easily into a frame.
+    /// The stride without clients, on a quick link. Guess: with fewer or smaller pages, a transfer
+    /// mostly waits for round trips; more or larger ones take more memory. A page must fit into a
+    /// frame.
     pub(crate) const FULL: Self = Self { pages_max: 8, rows_max: 4_096, bytes_max: 1 << 20 };
 }
 
@@ -187,9 +191,11 @@ impl Default for Stride {
 
 /// The shortest time over which requests are counted.
 const SPAN: Duration = Duration::from_millis(250);
-/// With fewer requests a node counts as idle. Guess: few of them would meet a step of an exchange.
+/// With fewer requests a node counts as idle. Guess: with a lower value, a trickle of requests
+/// slows transfers down; with a higher one, more requests wait behind full pages.
 const REQUESTS_PER_S_MIN: f64 = 200.0;
 /// Rows in a page while there are clients. Guess: both sides handle them within a millisecond.
+/// Larger pages keep clients waiting for longer; smaller ones need more round trips and commits.
 const SMALL_PAGE_ROWS_MAX: u32 = 512;
 /// Pages in flight while there are clients: one is read while another one is written.
 const BUSY_PAGES_MIN: usize = 2;
@@ -206,16 +212,20 @@ const PAGE_BYTES_MIN: u32 = 64 << 10;
 const WINDOW_BYTES_MIN: u32 = 16 << 10;
 /// A slower page halves the window, because the responses for clients wait behind it.
 const PAGE_WITHIN: Duration = Duration::from_secs(1);
-/// How long a window lasts without a page. Guess: longer than the pause before a failed exchange is
-/// repeated.
+/// How long a window lasts without a page. Guess: it must outlast the pause before a failed
+/// exchange is repeated, or the retry would overrun a narrow link again. A longer time keeps a
+/// window small after the link has recovered.
 const WINDOW_MEMORY: Duration = Duration::from_secs(300);
-/// Guess: a request waits for up to two full memtables, and a flush can take twice as long as the
-/// one before it.
-const PATIENCE_FACTOR: u32 = 4;
-/// Guess: a flush to cold rows on a slow disk merges a thousand rows of 1 KB a second.
+/// The timeout of a request for roots, as a multiple of the last wait. Guess: it waits for up to
+/// two full memtables, and a flush can take twice as long as the one before. A smaller factor gives
+/// up flushes that would have ended; a larger one notices a hung peer later.
+const FLUSH_TIMEOUT_FACTOR: u32 = 4;
+/// The speed of a flush that timeouts allow for. Guess: a slow disk merges a thousand cold rows of
+/// 1 KB a second. A higher value lets exchanges time out on such disks; a lower one notices a hung
+/// peer later.
 const SLOW_FLUSH_BYTES_PER_S: usize = 1 << 20;
 /// Longest wait for a flush.
-const PATIENCE_MAX: Duration = Duration::from_hours(1);
+const FLUSH_TIMEOUT_MAX: Duration = Duration::from_hours(1);
 
 #[cfg(test)]
 mod tests {
@@ -255,28 +265,26 @@ mod tests {
         let mut yielding = Yielding::new(usize::MAX);
         let began = Instant::default();
         let send = |flush_s| {
-            let patience = yielding.patience(PEER, &purpose(Tag::Roots));
+            let timeout = yielding.timeout(PEER, &purpose(Tag::Roots));
             let call = RepairCall {
                 to: PEER,
                 began,
-                deadline: began + patience,
+                deadline: began + timeout,
                 purpose: purpose(Tag::Roots),
             };
-            yielding.ended(began + patience.min(Duration::from_secs(flush_s)), &call);
+            yielding.ended(began + timeout.min(Duration::from_secs(flush_s)), &call);
             assert_eq!(
-                yielding.patience(
-                    PEER,
-                    &purpose(Tag::Page(PageId { partition: PARTITION, number: 0 }))
-                ),
+                yielding
+                    .timeout(PEER, &purpose(Tag::Page(PageId { partition: PARTITION, number: 0 }))),
                 CALL_MAX
             );
-            patience.as_secs()
+            timeout.as_secs()
         };
         assert_eq!([100, 100, 100, 1, 1].map(send), [15, 60, 240, 400, 15]);
         yielding.expect_slow_flush(PEER);
-        assert_eq!(yielding.patience(PEER, &purpose(Tag::Roots)).as_secs(), 60);
+        assert_eq!(yielding.timeout(PEER, &purpose(Tag::Roots)).as_secs(), 60);
         yielding.memtables_bytes = 100 << 20;
-        assert_eq!(yielding.patience(PEER, &purpose(Tag::Roots)).as_secs(), 115);
+        assert_eq!(yielding.timeout(PEER, &purpose(Tag::Roots)).as_secs(), 115);
     }
 
     #[test]

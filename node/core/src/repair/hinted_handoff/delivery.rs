@@ -26,8 +26,15 @@ pub(crate) struct OutgoingRow {
 #[derive(Debug, Default)]
 pub(crate) struct Delivery {
     waiting: VecDeque<OutgoingRow>,
-    /// Objects that were sent and are not confirmed: size in bytes, and time of sending.
-    open: SortedMap<DeliveryId, (usize, Instant)>,
+    /// Objects that were sent and are not acknowledged yet.
+    in_flight: SortedMap<DeliveryId, SentRow>,
+}
+
+/// The size of an object in flight, and when it was sent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SentRow {
+    pub(crate) bytes: usize,
+    pub(crate) at: Instant,
 }
 
 impl OutgoingRow {
@@ -39,37 +46,52 @@ impl OutgoingRow {
 
 impl Delivery {
     pub(crate) fn new(outgoing: impl IntoIterator<Item = OutgoingRow>) -> Self {
-        Self { waiting: outgoing.into_iter().collect(), open: SortedMap::new() }
+        Self { waiting: outgoing.into_iter().collect(), in_flight: SortedMap::new() }
     }
 
-    /// Returns the object to send next, if fewer than `window` are unconfirmed.
+    /// Creates the delivery of each hint to each of the receivers.
+    pub(crate) fn of_hints(
+        rows: Vec<HandoffRow>,
+        receivers: &[NodeId],
+        hint_for: Option<NodeId>,
+    ) -> Self {
+        let mut delivery = Self::default();
+        for row in rows.into_iter().filter(can_be_sent) {
+            for &to in receivers {
+                delivery.waiting.push_back(OutgoingRow { to, hint_for, row: row.clone() });
+            }
+        }
+        delivery
+    }
+
+    /// Returns the object to send next, if fewer than `window` are in flight.
     pub(crate) fn next(&self, window: usize) -> Option<&OutgoingRow> {
-        self.waiting.front().filter(|_| self.open.len() < window)
+        self.waiting.front().filter(|_| self.in_flight.len() < window)
     }
 
     /// Takes the next object for sending under the name `id`.
     pub(crate) fn send(&mut self, now: Instant, id: DeliveryId) -> Option<OutgoingRow> {
         let outgoing = self.waiting.pop_front()?;
-        self.open.insert(id, (outgoing.bytes(), now));
+        self.in_flight.insert(id, SentRow { bytes: outgoing.bytes(), at: now });
         Some(outgoing)
     }
 
-    /// Handles a confirmation. Returns the object's size in bytes and when it was sent.
-    pub(crate) fn taken(&mut self, id: DeliveryId) -> Option<(usize, Instant)> {
-        self.open.remove(&id)
+    /// Handles the response to an object. Returns `None` if it is not in flight.
+    pub(crate) fn on_response(&mut self, id: DeliveryId) -> Option<SentRow> {
+        self.in_flight.remove(&id)
     }
 
-    pub(crate) fn is_open(&self, id: DeliveryId) -> bool {
-        self.open.contains_key(&id)
+    pub(crate) fn is_in_flight(&self, id: DeliveryId) -> bool {
+        self.in_flight.contains_key(&id)
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.waiting.is_empty() && self.open.is_empty()
+        self.waiting.is_empty() && self.in_flight.is_empty()
     }
 }
 
 /// Returns whether a hint fits into a frame. A larger one would hold up all others for ever.
-pub(super) fn can_be_sent(row: &HandoffRow) -> bool {
+fn can_be_sent(row: &HandoffRow) -> bool {
     let fits = row.delta.len() <= PAGE_OBJECT_BYTES_MAX as usize;
     if !fits {
         tracing::error!(place = ?row.place, bytes = row.delta.len(), "dropped a hint that is too large to deliver");

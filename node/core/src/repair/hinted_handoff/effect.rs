@@ -1,5 +1,5 @@
-//! The vocabulary of hinted handoff: its limits, the work that it requests from the node, the
-//! results, and its statistics.
+//! The types by which hinted handoff talks to the node: its limits, the work that it requests from
+//! the node, the results, and its statistics.
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
@@ -17,8 +17,8 @@ pub struct HandoffLimits {
 
 impl Default for HandoffLimits {
     fn default() -> Self {
-        // Usually the disk is the limit. Far beyond this, the slots of `hints` would take new keys
-        // for full ones.
+        // Usually the disk is the limit. Far beyond this size, so many keys would share each size
+        // estimate in `hints` that new keys would be refused as too large.
         Self {
             hint_bytes_per_target_max: 128 << 30,
             hint_bytes_max: 128 << 30,

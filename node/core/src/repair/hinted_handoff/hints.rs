@@ -24,8 +24,9 @@ pub(crate) struct Hints {
     bytes: u64,
     /// The bytes that each tenant has brought since a target last had no hints.
     shares: SortedMap<NodeId, Shares>,
-    /// The bytes of all deltas since there were no hints, added up for each slot of keys. A keyed
-    /// digest selects the slot, so that a client cannot aim at the slot of another client's key.
+    /// An upper bound of each key's hint size, in bounded memory. Keys are hashed into slots, and a
+    /// slot sums the deltas of all its keys since this node last had no hints. The hash is keyed,
+    /// so that a client cannot aim at the slot of another client's key.
     slots: BTreeMap<u128, usize>,
     limits: HandoffLimits,
 }
@@ -57,25 +58,29 @@ impl Hints {
         &mut self,
         now: Instant,
         to: (NodeId, Partition),
-        of: Option<Tenant>,
+        tenant: Option<Tenant>,
         bytes: usize,
     ) -> bool {
-        let has_capacity = |max: usize, taken: u64, own: Held| {
-            bytes <= max && own.admits(max, usize::try_from(taken).unwrap_or(usize::MAX), bytes)
-        };
-        let own_of_target = self.shares.get(&to.0).map(|shares| shares.of(of)).unwrap_or_default();
-        let of_target = self.bytes_by_target.get(&to.0).copied().unwrap_or(0);
-        let fits = has_capacity(self.limits.hint_bytes_per_target_max, of_target, own_of_target)
-            && has_capacity(
-                self.limits.hint_bytes_max,
-                self.bytes,
-                self.shares.values().map(|shares| shares.of(of)).sum(),
-            );
+        let (target, _) = to;
+        let fits =
+            self.fits_target_limit(target, tenant, bytes) && self.fits_total_limit(tenant, bytes);
         if fits {
             self.count(to, HeldHints::one(now, bytes));
-            self.shares.or_default(&to.0).add(of, bytes);
+            self.shares.or_default(&target).add(tenant, bytes);
         }
         fits
+    }
+
+    fn fits_target_limit(&self, target: NodeId, tenant: Option<Tenant>, bytes: usize) -> bool {
+        let used = self.bytes_by_target.get(&target).copied().unwrap_or(0);
+        let of_tenant = self.shares.get(&target).map(|shares| shares.of(tenant));
+        let limit = self.limits.hint_bytes_per_target_max;
+        has_capacity(limit, used, of_tenant.unwrap_or_default(), bytes)
+    }
+
+    fn fits_total_limit(&self, tenant: Option<Tenant>, bytes: usize) -> bool {
+        let of_tenant = self.shares.values().map(|shares| shares.of(tenant)).sum();
+        has_capacity(self.limits.hint_bytes_max, self.bytes, of_tenant, bytes)
     }
 
     /// Notes the bytes of a delta that was admitted for a key.
@@ -96,7 +101,7 @@ impl Hints {
 
     /// Returns the hint partition whose hints for `target` have waited longest for delivery, and
     /// since when.
-    pub(crate) fn first(&self, target: NodeId) -> Option<(Instant, Partition)> {
+    pub(crate) fn longest_waiting(&self, target: NodeId) -> Option<(Instant, Partition)> {
         let of_target = self.held.iter().filter(|((of, _), _)| *of == target);
         of_target.map(|((_, partition), held)| (held.queued_at, *partition)).min()
     }
@@ -111,14 +116,14 @@ impl Hints {
         self.held.remove(&to)
     }
 
-    /// Returns a count after a failed delivery.
+    /// Queues the hints of a failed job again, behind those of the target's other partitions.
     pub(crate) fn put_back(&mut self, now: Instant, to: (NodeId, Partition), held: HeldHints) {
         self.uncount(to.0, held);
         self.count(to, HeldHints { queued_at: now, ..held });
     }
 
     /// Releases the bytes of hints that were delivered and deleted.
-    pub(crate) fn given(&mut self, target: NodeId, held: HeldHints) {
+    pub(crate) fn release(&mut self, target: NodeId, held: HeldHints) {
         self.uncount(target, held);
         self.shares.retain(|target, _| self.bytes_by_target.contains_key(target));
         if self.bytes == 0 {
@@ -194,7 +199,13 @@ impl HeldHints {
     }
 }
 
-/// With a full store of hints, a slot has about half of what one object may have.
+/// Returns whether a tenant may add `bytes` under a limit of which all tenants have `used` a part.
+fn has_capacity(limit: usize, used: u64, of_tenant: Held, bytes: usize) -> bool {
+    bytes <= limit && of_tenant.admits(limit, usize::try_from(used).unwrap_or(usize::MAX), bytes)
+}
+
+/// The number of slots for size estimates. With a full store of hints, a slot sums up to about half
+/// the size limit of one object. Fewer slots would refuse keys whose hints are small.
 const SLOTS_COUNT: u128 = 1 << 16;
 
 #[cfg(test)]
@@ -229,7 +240,7 @@ mod tests {
         hints.put_back(now, at(1), held);
         assert_eq!((hints.bytes(), hints.pending().0), (150, 3));
         let held = hints.take(at(1)).unwrap();
-        hints.given(NodeId(1), held);
+        hints.release(NodeId(1), held);
         assert!(hints.admit(now, at(1), None, 100) && hints.bytes() == 150);
     }
 

@@ -1,5 +1,6 @@
-//! Notices of pending handoffs: a coordinator tells a replica that has a write to deliver it to one
-//! that has not.
+//! Notices of pending handoffs. A coordinator knows which replicas have acknowledged a write, but
+//! it may not have the write itself. So it sends a *notice* to one replica that has: "n3 has missed
+//! this; deliver it from your change feed."
 //!
 //! Shape: notices wait for a moment, so that many writes of a partition need only one.
 //! Invariant: a notice is sent again until it is confirmed, or until one of its nodes no longer
@@ -97,11 +98,11 @@ impl Notices {
     }
 
     fn queue(&mut self, send_at: Instant, notice: HandoffNotice, after: Option<Lsn>) {
-        // Without capacity for the notice, an anti-entropy exchange of the two nodes finds the
-        // pending handoffs.
+        // A notice beyond the limit is dropped. Anti-entropy finds the missed writes later.
         if self.unsent.len() < COUNT_MAX || self.unsent.contains_key(&notice) {
             let known = self.unsent.or_insert_with(notice, || after);
-            // `None` is the smallest: anti-entropy finds every pending handoff.
+            // Keep the earlier lsn. `None` sorts first, which is right: it asks for anti-entropy,
+            // which covers every lsn.
             *known = after.min(*known);
         }
         self.send_at.get_or_insert(send_at);
@@ -110,11 +111,12 @@ impl Notices {
 
 /// Delay before notices are sent, so that many are sent together.
 const SEND_AFTER: Duration = Duration::from_millis(200);
-/// Delay before a notice is sent again that its node did not hear of or did not accept. Guess: long
-/// enough for a node to return.
+/// Delay before a notice is sent again that its node did not hear of or did not accept. Guess: a
+/// shorter delay sends more notices in vain while a node restarts; a longer one delays the handoff.
 const SEND_AGAIN_AFTER: Duration = Duration::from_secs(2);
-/// Most notices that are kept until their nodes can be reached. Guess: all partitions of some
-/// replication classes and nodes.
+/// Most notices that are kept until their nodes can be reached. Guess: enough for all partitions of
+/// several replication classes and nodes. More take memory; with fewer, more missed writes wait for
+/// anti-entropy.
 const COUNT_MAX: usize = 16_384;
 
 #[cfg(test)]

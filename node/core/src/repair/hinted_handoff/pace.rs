@@ -14,13 +14,19 @@ pub(crate) struct Pace {
     /// Responses since the window was last judged.
     responses_count: usize,
     /// The shortest delay in the current span of responses, and in the one before.
-    least: [Duration; 2],
+    shortest_delays: [Duration; 2],
+    /// Responses in the current span.
     span_count: usize,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { window: WINDOW_BEGIN, responses_count: 0, least: [Duration::MAX; 2], span_count: 0 }
+        Self {
+            window: WINDOW_BEGIN,
+            responses_count: 0,
+            shortest_delays: [Duration::MAX; 2],
+            span_count: 0,
+        }
     }
 }
 
@@ -30,42 +36,49 @@ impl Pace {
         self.window
     }
 
-    /// Handles the confirmation of an object that was sent `after` ago.
-    pub(crate) fn on_response(&mut self, after: Duration) {
+    /// Handles the acknowledgement of an object that was sent `delay` ago.
+    pub(crate) fn on_response(&mut self, delay: Duration) {
+        // Track the shortest recent delay: that of a peer whose queues are empty.
         self.span_count += 1;
-        if self.span_count > SPAN {
-            self.least = [Duration::MAX, self.least[0]];
+        if self.span_count > SPAN_RESPONSES {
+            self.shortest_delays = [Duration::MAX, self.shortest_delays[0]];
             self.span_count = 1;
         }
-        self.least[0] = self.least[0].min(after);
+        self.shortest_delays[0] = self.shortest_delays[0].min(delay);
+
+        // A change of the window shows only after a whole window of responses.
         self.responses_count += 1;
         if self.responses_count < self.window {
             return;
         }
-        let least = self.least[0].min(self.least[1]);
-        let is_slow = after > least.max(DELAY_MIN) * 2;
-        let window_max =
-            WINDOW_MAX * (1 + least.div_duration_f32(TRIP_PER_WINDOW) as usize).min(WINDOWS_MAX);
-        self.window =
-            if is_slow { (self.window / 2).max(1) } else { (self.window + 1).min(window_max) };
         self.responses_count = 0;
+
+        let base_delay = self.shortest_delays[0].min(self.shortest_delays[1]);
+        if delay > base_delay.max(DELAY_MIN) * 2 {
+            self.window = (self.window / 2).max(1);
+        } else {
+            // A distant peer needs a larger window for the same throughput.
+            let windows_count = 1 + base_delay.div_duration_f32(TRIP_PER_WINDOW) as usize;
+            self.window = (self.window + 1).min(WINDOW_MAX * windows_count.min(WINDOWS_MAX));
+        }
     }
 }
 
 /// The window of a peer that has not responded yet.
 const WINDOW_BEGIN: usize = 8;
-/// Enough for the receiver to sync many objects together.
+/// The largest window of a near peer: enough for it to sync many objects together.
 const WINDOW_MAX: usize = 64;
 /// Each such time in the shortest delay allows another `WINDOW_MAX`. The replicas of a consistent
 /// keyspace can be far apart.
 const TRIP_PER_WINDOW: Duration = Duration::from_millis(50);
-/// So many windows hold a whole page.
+/// The largest multiple of `WINDOW_MAX`. It lets a whole page be in flight.
 const WINDOWS_MAX: usize = 4;
 /// Responses in a span. The shortest delay is dropped after one or two spans, because a disk may
 /// become slower for good.
-const SPAN: usize = 2_000;
+const SPAN_RESPONSES: usize = 2_000;
 /// Shorter delays count as this long: they consist of a round trip and an iteration of the event
-/// loop. Guess.
+/// loop. Guess: with a smaller value, mere jitter on a fast link would halve the window; with a
+/// larger one, longer queues would go unnoticed.
 const DELAY_MIN: Duration = Duration::from_micros(500);
 
 #[cfg(test)]
@@ -108,7 +121,7 @@ mod tests {
     fn a_peer_that_became_slower_for_good_gets_a_large_window_again() {
         let mut pace = Pace::default();
         run(&mut pace, Duration::ZERO, Duration::from_millis(1), 100);
-        run(&mut pace, Duration::ZERO, Duration::from_millis(10), 3 * SPAN);
+        run(&mut pace, Duration::ZERO, Duration::from_millis(10), 3 * SPAN_RESPONSES);
         assert_eq!(pace.window(), WINDOW_MAX);
     }
 }

@@ -1,14 +1,17 @@
 //! Pending handoffs: notes that another primary has not acknowledged a write which this node has.
-//! This node delivers such writes later, from its change feed.
+//! `feed_jobs` delivers such writes later, from this node's change feed.
 //!
-//! Shape: for each (target, partition) a *cursor*, the lsn after which the target may have missed
-//! changes. Cursors are kept in memory only, because a restarted node runs anti-entropy with all
-//! others anyway.
-//! Invariants: there is at most one cursor for each target and partition. A cursor is removed only
-//! when a reading that began after the last pending handoff has reached the end of the feed: a key
-//! that changes again moves to the end. A reading that does not get there in a few *laps* is left
-//! to anti-entropy. The feed may grow faster than it is delivered, and it does so for ever if the
-//! target delivers the same partition to this node.
+//! For each target and partition there is at most one *cursor*: the lsn after which the target may
+//! have missed changes. Cursors are kept in memory only, because a restarted node runs anti-entropy
+//! with all others anyway.
+//!
+//! The feed lists each key once, at its latest change, so a key that changes again moves to the
+//! end. That is why a cursor is removed only at the end of the feed, and only if no write was
+//! missed since that last page was requested.
+//!
+//! The end may never come. If two nodes deliver the same partition to each other, each delivery
+//! extends the other node's feed. So progress is counted in *laps*: a lap delivers what the feed
+//! had when the lap began. After a few laps, the partition is left to anti-entropy.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +20,7 @@ use shoal_protocol::id::{Lsn, NodeId, Partition, ReplicationClass};
 #[derive(Debug, Default)]
 pub(crate) struct PendingHandoffs {
     cursors: BTreeMap<(NodeId, Partition), FeedCursor>,
-    /// The number of readings that have begun.
+    /// How many pages have been requested. Each such *reading* gets the next number.
     readings_count: u64,
 }
 
@@ -99,29 +102,35 @@ impl PendingHandoffs {
         stretch: FeedStretch,
     ) -> FeedProgress {
         let Some(cursor) = self.cursors.get_mut(&to) else { return FeedProgress::CaughtUp };
+
+        // A late notice may have moved the cursor back to before this page. It must then stay
+        // there.
         if cursor.after >= stretch.from {
             cursor.after = cursor.after.max(stretch.through);
         }
+
         if stretch.finished {
             cursor.lap_end = None;
             cursor.laps_count = 0;
         } else if stretch.through >= *cursor.lap_end.get_or_insert(stretch.limit) {
+            // The lap is complete, but the feed has grown meanwhile.
             cursor.lap_end = Some(stretch.limit);
             cursor.laps_count += 1;
         }
 
-        let progress = match (stretch.finished && !cursor.is_renewed, cursor.laps_count >= LAPS_MAX)
-        {
-            (true, _) => FeedProgress::CaughtUp,
-            (false, true) => FeedProgress::GivenUp,
-            (false, false) => return FeedProgress::Unfinished,
+        let progress = if stretch.finished && !cursor.is_renewed {
+            FeedProgress::CaughtUp
+        } else if cursor.laps_count >= LAPS_MAX {
+            FeedProgress::GivenUp
+        } else {
+            return FeedProgress::Unfinished;
         };
         self.cursors.remove(&to);
         progress
     }
 
     /// Drops the cursors for which `is_needed` is false.
-    pub(crate) fn keep(&mut self, mut is_needed: impl FnMut(NodeId, Partition) -> bool) {
+    pub(crate) fn retain(&mut self, mut is_needed: impl FnMut(NodeId, Partition) -> bool) {
         self.cursors.retain(|(target, partition), _| is_needed(*target, *partition));
     }
 
@@ -143,7 +152,8 @@ impl PendingHandoffs {
 }
 
 /// Most laps of a reading. A lap delivers what the feed had when it began. Guess: if a delivery
-/// gains on the feed, the third one is short.
+/// gains on the feed, the third lap is short. More laps prolong a race that cannot be won; fewer
+/// cause needless anti-entropy.
 const LAPS_MAX: u32 = 3;
 
 #[cfg(test)]

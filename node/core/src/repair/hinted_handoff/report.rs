@@ -49,11 +49,11 @@ impl Handoff {
             hints_oldest_s: 0,
             partitions: Vec::new(),
         };
-        let giving = self.jobs.values().filter_map(|job| match &job.source {
+        let being_delivered = self.jobs.values().filter_map(|job| match &job.source {
             JobSource::Hints { held, .. } => Some((job.target, held)),
             JobSource::Feed { .. } => None,
         });
-        for (target, held) in self.hints.waiting().chain(giving) {
+        for (target, held) in self.hints.waiting().chain(being_delivered) {
             let report = report.or_insert_with(target, || nothing(target));
             report.hints.keys += held.count();
             report.hints.bytes += held.bytes();

@@ -1,10 +1,13 @@
-//! Gateways: one holder fetches what its region lacks of a partition, and its neighbors get it from
-//! there.
+//! Gateways: one holder fetches what its region lacks of a partition, and the region's other
+//! holders (its *neighbors*) get it from there.
 //!
-//! Shape: a node is *behind* in a partition that is new to it, or whose holders in some region were
-//! all unreachable. Its roots say so, and far peers then send it nothing. The *gateway* is the
-//! region's first reachable holder, a complete one if possible. It is behind until it has pulled
-//! from those regions. A neighbor is behind until it has then walked with the gateway.
+//! After a split between two regions, each of three holders could fetch the same missed rows over
+//! the slow link. To avoid that, a node marks itself as *behind* in a partition that is new to it,
+//! or whose holders in some region were all unreachable. Its Merkle roots say so, and peers in
+//! other regions then send it nothing. The *gateway* is the region's first reachable holder, a
+//! complete one if possible. It is behind until it has pulled from those regions. A neighbor is
+//! behind until it has then walked with the gateway.
+//!
 //! Invariants: this only orders walks, and no proof rests on it. No wait goes on for a node that
 //! keeps failing.
 
@@ -17,10 +20,11 @@ use shoal_protocol::time::Instant;
 use crate::repair::Repair;
 use crate::repair::anti_entropy::step::{PartitionVerdict, WalkFailure};
 
+/// The state of a partition in which this node is behind.
 #[derive(Debug, Default)]
 pub(super) struct GatewayFetch {
     since: Instant,
-    /// The far holders that are not given up, of the regions that were not pulled from.
+    /// The holders in other regions that may have rows which this region lacks.
     sources: BTreeSet<NodeId>,
     /// The far peers whose walks wait for the gateway.
     waiting: BTreeSet<NodeId>,
@@ -42,9 +46,9 @@ impl Repair {
             let is_source = |node| {
                 self.regions.fetches.get(&partition).is_some_and(|one| one.sources.contains(&node))
             };
-            let was_away =
+            let was_unreachable =
                 |node: &NodeId| *node == peer || !self.alive.contains(node) || is_source(*node);
-            if holders.contains(&peer) && holders.iter().all(was_away) {
+            if holders.contains(&peer) && holders.iter().all(was_unreachable) {
                 self.fall_behind(partition, peer);
             }
         }
@@ -75,15 +79,18 @@ impl Repair {
         let Some(fetch) = self.regions.fetches.get_mut(&partition) else { return };
         let is_late_enough = self.schedule.began_at(peer) >= fetch.since + GRACE;
         let may_retry = self.now < fetch.since + RETRIES_FOR;
-        // A gateway is slow while it fetches. Without it, far peers would send their rows one by
-        // one.
+        // A gateway is slow while it fetches, so keep waiting for it. If this node gave up, peers
+        // in other regions would send it their rows one by one.
         let is_busy = *verdict == PartitionVerdict::BackedOff
             || may_retry && matches!(verdict, PartitionVerdict::Failed(WalkFailure::NoResponse(_)));
         if peer == gateway && !was_behind && is_late_enough && !is_busy {
+            // This node has walked with a gateway that had caught up.
             fetch.sources.clear();
         } else if verdict.is_pulled() {
+            // One holder is enough for its whole region.
             fetch.sources.retain(|node| far.get(node) != far.get(&peer));
         } else if !matches!(verdict, PartitionVerdict::Failed(_)) || !may_retry {
+            // This peer has nothing to give, or has failed for too long.
             fetch.sources.remove(&peer);
         }
         self.review_fetch(partition);
@@ -132,7 +139,9 @@ impl Repair {
     }
 }
 
-/// Guess: within this time the gateway has noticed the same return or layout as its neighbor.
+/// How long after a node has fallen behind its walks with the gateway begin to count. Guess: by
+/// then the gateway has noticed the same return or layout. With a shorter time, neighbors more
+/// often fetch across regions themselves; a longer one delays their catching up.
 const GRACE: Duration = Duration::from_secs(5);
 /// For this long a source that fails, or a gateway that times out, is tried again. A source refuses
 /// for up to a minute while it delivers pending handoffs.

@@ -1,8 +1,9 @@
 //! The writes that another region has not confirmed, and the proof that it has all earlier ones.
 //!
-//! Shape: a pending handoff to a far holder becomes a *backlog* of its region. One walk delivers it
-//! to any holder there, whose neighbors are then told to walk with it. A sync needs a walk with
-//! each far holder.
+//! When a holder in another region has missed a write, that region has a *backlog* in the
+//! partition. One walk with any holder there delivers it, and the region's other holders are then
+//! told to walk with that one. A *sync*, which an operator requests, is stricter: it needs a walk
+//! with each holder in other regions.
 //! Invariant: only an exchange that began after a backlog's last write ends it, and only one after
 //! a sync counts for that.
 
@@ -85,7 +86,8 @@ impl Repair {
         }
     }
 
-    /// Plans a walk, because a peer may lack writes. A far peer stands for its region.
+    /// Plans a walk, because a peer may lack writes. For a peer in another region, the walk may be
+    /// with any holder there.
     pub(in crate::repair) fn note_missed(&mut self, peer: NodeId, partition: Partition) {
         if !self.is_in_other_set(partition, peer) {
             return self.schedule.suspect(self.now, peer, [partition]);
@@ -152,6 +154,7 @@ impl Repair {
                 | PartitionVerdict::Failed(_)
                 | PartitionVerdict::OnlyPulled(_)
         ) {
+            // Try the region's next holder, round robin.
             let holders = self.reachable_in(partition, region);
             if let Some(&next) =
                 holders.iter().skip_while(|node| **node != peer).nth(1).or(holders.first())
@@ -161,6 +164,8 @@ impl Repair {
         }
     }
 
+    /// Returns the pairs of a partition and a far holder that have had no clean walk since the sync
+    /// began.
     fn unsynced(&self, id: u64) -> Vec<(Partition, NodeId)> {
         let after = self
             .regions
@@ -195,7 +200,8 @@ impl Repair {
 const BACKLOG_WITHIN: Duration = Duration::from_secs(5);
 /// Most syncs that are remembered. An older one begins again.
 const SYNCS_MAX: usize = 64;
-/// Delay of the next walk for a backlog, after one that has proved nothing. Guess: cuts stay cheap.
+/// Delay of the next walk for a backlog, after one that has proved nothing. Guess: each attempt
+/// makes both sides flush, so a shorter delay costs disk work; a longer one adds to the lag.
 const RETRY: Duration = Duration::from_secs(10);
 /// The same for a sync, for which an operator waits.
 const SYNC_RETRY: Duration = Duration::from_secs(3);
