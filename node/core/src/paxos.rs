@@ -1,17 +1,34 @@
-//! Paxos proposer: decides the reads and writes of keys in consistent keyspaces, by CASPaxos on
-//! each key's replicas.
+//! The Paxos proposer: decides the reads and writes of keys in consistent keyspaces.
 //!
-//! Shape: requests wait in a `queue` for each key. One *round* takes all that wait, applies them to
-//! the newest state (`batch`, `apply`, `ledger`), and has the result accepted by a majority.
-//! `rounds` leads a round through its phases, and `poll` counts the votes of one phase. A proposer
-//! that has written a key keeps its epoch, so its next round needs one phase only. `lease_timers`
-//! starts a round for a lock that is not renewed, and `due_reads` for an expired value or an open
-//! transaction. In `turns`, transactions on busy keys wait before they begin.
-//! Any node may propose for any key at any time. Coordinators choose the same one only
-//! because that is faster.
-//! Source: docs/design/conditional-writes.md.
-//! Invariants: every request gets one response, by its deadline. A write that was part of an
-//! `Accept` completes with its outcome or with `unknown`. Nothing here needs to survive a restart.
+//! Merging cannot express "take this lock only if it is free": two replicas could each grant it to
+//! another client. So the replicas of a consistent key vote on every change, by CASPaxos (Rystsov
+//! 2018). That is single-decree Paxos (Lamport, "Paxos Made Simple", §2.2) on the whole state of
+//! one key. There is no log and no elected node, and keys do not depend on each other.
+//!
+//! **Start with `rounds`,** which explains the protocol. The acceptor is `replica/voting.rs`, and
+//! requests come from `quorum/proposing.rs`. This file takes the proposer's inputs, and routes them
+//! to the queue of their key.
+//!
+//! - `queue` holds the requests for one key, and chooses those of the next round.
+//! - `rounds` leads a round through its phases, and `poll` counts the votes of one phase.
+//! - `batch`, `ledger` and `apply` compute the next state, in which each write counts exactly once.
+//! - `lease_timers` and `due_reads` start rounds that no client asks for, to end leases, expired
+//!   values and abandoned transactions.
+//! - `turns` lets transactions on busy keys wait before they begin.
+//!
+//! A *tenant* is the client that work is charged to. Tenants have fair shares of the proposer's
+//! memory and rounds. See also docs/design/conditional-writes.md.
+//!
+//! # Invariants
+//!
+//! - The proposer stores nothing, because any replica must be able to take its place at any moment.
+//!   Coordinators choose the same one only because competing proposers slow each other down.
+//! - Every request gets one response, by its deadline.
+//! - A write that was part of an `Accept` ends with its outcome or as `unknown`, never as a plain
+//!   failure. Even if only one replica has accepted it, a later round can find it there and
+//!   complete it.
+//! - No state from an earlier cluster view is used. The key may have been deleted since, and
+//!   tombstone GC may have purged the row that would show that.
 
 mod apply;
 mod batch;
@@ -50,7 +67,7 @@ use shoal_storage::table::Table;
 use shoal_storage::{DueRows, RowKey};
 
 use self::queue::{KeyQueue, ProposerShares, Waiter};
-use self::rounds::Remembered;
+use self::rounds::KeyCaches;
 use self::turns::{TurnDemand, TurnName, Turns};
 use crate::quorum::busy_keys::BusyKeys;
 use crate::quorum::{ClusterView, PendingHandoff};
@@ -58,12 +75,14 @@ use crate::quorum::{ClusterView, PendingHandoff};
 /// The requests for which this node proposes. `T` is the node's name for a request.
 #[derive(Debug)]
 pub struct Proposer<T> {
+    /// The keys that have requests.
     queues: Table<Place, Box<KeyQueue<T>>>,
     /// When to look at each queue again.
     timers: BTreeSet<(Instant, Place)>,
     shares: ProposerShares,
+    /// The requests to replicas that are in flight.
     votes: OpenVotes,
-    remembered: Remembered,
+    caches: KeyCaches,
     due: DueReads,
     turns: Turns<Waiter<T>>,
     /// The keys of this proposer for which transactions have competed lately.
@@ -150,8 +169,15 @@ pub struct ProposerMetrics {
     pub unknown: u64,
 }
 
+/// A request about a turn.
+struct TurnProposal {
+    /// Names the turn.
+    id: IdempotencyKey,
+    step: TurnStep,
+}
+
 /// The data that one input can use, and the effects that it causes.
-struct Moment<'a, T> {
+struct ProposerContext<'a, T> {
     cluster: ClusterView<'a>,
     out: &'a mut Vec<ProposerEffect<T>>,
 }
@@ -172,7 +198,7 @@ impl<T> Proposer<T> {
             timers: BTreeSet::new(),
             shares: ProposerShares::default(),
             votes: OpenVotes::new(first_id),
-            remembered: Remembered::new(),
+            caches: KeyCaches::new(),
             due: DueReads::default(),
             turns: Turns::new(),
             busy: BusyKeys::default(),
@@ -195,24 +221,27 @@ impl<T> Proposer<T> {
         input: ProposerInput<T>,
         out: &mut Vec<ProposerEffect<T>>,
     ) {
-        let mut at = Moment { cluster, out };
+        let mut cx = ProposerContext { cluster, out };
         match input {
-            ProposerInput::Proposed(request) => self.enqueue(&mut at, request),
+            ProposerInput::Proposed(request) => self.enqueue(&mut cx, request),
             ProposerInput::Response { request_id, response } => {
-                self.on_response(&mut at, request_id, response)
+                self.on_response(&mut cx, request_id, response)
             }
             ProposerInput::PeerDown(node) => {
+                // To a round, a lost replica is the same as one that refuses.
                 for request_id in self.votes.in_flight_to(node) {
-                    self.on_response(&mut at, request_id, PeerResponse::Refused(Refusal::Storage));
+                    self.on_response(&mut cx, request_id, PeerResponse::Refused(Refusal::Storage));
                 }
             }
-            ProposerInput::Tick => self.tick(&mut at),
+            ProposerInput::Tick => self.tick(&mut cx),
             ProposerInput::Found(rows) => self.found(cluster, rows),
         }
         self.read_due(cluster);
 
+        // Rounds begin only here. The input may have queued a key, or ended a round and freed its
+        // permit.
         while let Some((tenant, place)) = self.shares.next_permit() {
-            self.with_queue(&mut at, &place, |this, at, queue| this.begin_round(at, queue, tenant));
+            self.with_queue(&mut cx, &place, |this, cx, queue| this.begin_round(cx, queue, tenant));
         }
     }
 
@@ -224,7 +253,7 @@ impl<T> Proposer<T> {
             of_queues,
             self.turns.next_deadline(),
             self.votes.next_deadline(),
-            self.remembered.timers.next_deadline(),
+            self.caches.timers.next_deadline(),
         ]
         .into_iter()
         .flatten()
@@ -236,22 +265,24 @@ impl<T> Proposer<T> {
         self.metrics
     }
 
-    fn enqueue(&mut self, at: &mut Moment<'_, T>, request: ProposalRequest<T>) {
+    /// Admits a request, and adds it to the queue of its key.
+    fn enqueue(&mut self, cx: &mut ProposerContext<'_, T>, request: ProposalRequest<T>) {
         let ProposalRequest { from, deadline, partition, tenant, may_only_remove, proposal } =
             request;
         let bytes = REQUEST_BYTES + proposal.written_bytes();
         if !self.shares.admit(tenant, bytes) {
             let overloaded = RequestError::overloaded(Resource::Requests);
-            return at
+            return cx
                 .out
                 .push(ProposerEffect::Respond { to: from, response: refused(overloaded) });
         }
 
         // The coordinator must get the response before its own deadline.
-        let now = at.cluster.now.instant;
+        let now = cx.cluster.now.instant;
         let left = deadline.since(now);
         let deadline = now + left.saturating_sub((left / 10).min(RESPONSE_TRANSIT));
 
+        // The read of a transaction's record arrives in the form of a write, but changes nothing.
         let reads_record = matches!(proposal.step(), Some(TransactionStep::ReadRecord));
         let Proposal { place, mut write, .. } = proposal;
         let record = write.take_if(|_| reads_record).map(|read| read.idempotency_key);
@@ -270,56 +301,55 @@ impl<T> Proposer<T> {
         };
         match waiter.turn_step() {
             None => self.push(place, partition, waiter),
-            Some((id, step)) => {
-                let name = TurnName::new(waiter.tenant, place.keyspace, id);
-                self.on_turn_step(at, &place, NamedTurnStep { name, step }, waiter);
-            }
+            Some(step) => self.on_turn_step(cx, &place, step, waiter),
         }
     }
 
-    /// Serves a step about a turn. It needs no round.
+    /// Serves a transaction's request to take or end its turn on busy keys (`turns`). That needs no
+    /// round.
     fn on_turn_step(
         &mut self,
-        at: &mut Moment<'_, T>,
+        cx: &mut ProposerContext<'_, T>,
         place: &Place,
-        NamedTurnStep { name, step }: NamedTurnStep,
+        TurnProposal { id, step }: TurnProposal,
         waiter: Waiter<T>,
     ) {
-        let now = at.cluster.now.instant;
+        let now = cx.cluster.now.instant;
+        let name = TurnName::new(waiter.tenant, place.keyspace, id);
         match step {
             TurnStep::Take { keys, is_reader } => {
                 let deadline = waiter.deadline.min(now + TURN_POLL);
                 let demand = TurnDemand { name, keys, is_reader };
                 if let Err(waiter) = self.turns.take(demand, waiter, deadline) {
-                    return self.give_up(at, waiter, RequestError::overloaded(Resource::Requests));
+                    return self.give_up(cx, waiter, RequestError::overloaded(Resource::Requests));
                 }
             }
             TurnStep::End => {
                 self.turns.end(now, name);
-                self.respond(at, waiter, turn_response(false));
+                self.respond(cx, waiter, turn_response(false));
             }
             TurnStep::Announce => {
                 self.busy.insert(now, place.row_hash());
-                return self.respond(at, waiter, turn_response(false));
+                return self.respond(cx, waiter, turn_response(false));
             }
         }
-        self.advance_turns(at);
+        self.advance_turns(cx);
     }
 
-    fn advance_turns(&mut self, at: &mut Moment<'_, T>) {
-        for (waiter, is_granted) in self.turns.advance(at.cluster.now.instant) {
-            self.respond(at, waiter, turn_response(is_granted));
+    fn advance_turns(&mut self, cx: &mut ProposerContext<'_, T>) {
+        for (waiter, is_granted) in self.turns.advance(cx.cluster.now.instant) {
+            self.respond(cx, waiter, turn_response(is_granted));
         }
     }
 
     /// Reads a key on behalf of no client. Like every read, that deletes a value whose lease or
     /// lifetime has ended.
-    fn read_lock(&mut self, now: Instant, key: &RowKey) {
-        if self.shares.admit(LEASE_READER, REQUEST_BYTES) {
+    fn read_unasked(&mut self, now: Instant, key: &RowKey) {
+        if self.shares.admit(OWN_READS, REQUEST_BYTES) {
             let waiter = Waiter {
                 from: None,
                 deadline: now + lease_timers::READ_TIMEOUT,
-                tenant: LEASE_READER,
+                tenant: OWN_READS,
                 bytes: REQUEST_BYTES,
                 write: None,
                 may_only_remove: false,
@@ -344,64 +374,70 @@ impl<T> Proposer<T> {
         self.put_back(place, queue);
     }
 
+    /// Handles a replica's vote, or the end of the wait for it.
     fn on_response(
         &mut self,
-        at: &mut Moment<'_, T>,
+        cx: &mut ProposerContext<'_, T>,
         request_id: RequestId,
         response: PeerResponse,
     ) {
         let is_granted = matches!(&response, PeerResponse::Voted(voted) if voted.vote.is_granted);
         let Some(sent) = self.votes.end(request_id) else { return };
-        at.out.extend(sent.handoff.filter(|_| !is_granted).map(ProposerEffect::PendingHandoff));
+
+        // The round may have ended with a majority of other replicas. If this one has not accepted
+        // the state, it gets it by hinted handoff.
+        cx.out.extend(sent.handoff.filter(|_| !is_granted).map(ProposerEffect::PendingHandoff));
 
         if self.queues.get(&sent.place).is_some_and(|queue| queue.awaits(request_id)) {
-            self.with_queue(at, &sent.place, |this, at, queue| {
-                this.count(at, queue, sent.to, response)
+            self.with_queue(cx, &sent.place, |this, cx, queue| {
+                this.on_vote(cx, queue, sent.to, response)
             });
         }
     }
 
-    fn tick(&mut self, at: &mut Moment<'_, T>) {
-        let now = at.cluster.now.instant;
+    fn tick(&mut self, cx: &mut ProposerContext<'_, T>) {
+        let now = cx.cluster.now.instant;
         while let Some(request_id) = self.votes.overdue(now) {
             self.on_response(
-                at,
+                cx,
                 request_id,
                 PeerResponse::Refused(Refusal::overloaded(Resource::Links)),
             );
         }
 
         while let Some((_, place)) = self.timers.first().filter(|(due, _)| *due <= now).cloned() {
-            self.with_queue(at, &place, |this, at, queue| {
-                this.end_waits(at, queue);
+            self.with_queue(cx, &place, |this, cx, queue| {
+                this.end_waits(cx, queue);
                 for waiter in queue.take_expired(now) {
-                    this.give_up(at, waiter, queue.unavailable());
+                    this.give_up(cx, waiter, queue.unavailable());
                 }
-                this.wake(at, queue);
+                this.on_timer(cx, queue);
             });
         }
 
         if self.turns.next_deadline().is_some_and(|due| due <= now) {
-            self.advance_turns(at);
+            self.advance_turns(cx);
         }
-        for key in self.remembered.timers.take_due(at.cluster) {
-            self.read_lock(now, &key);
+        for key in self.caches.timers.take_due(cx.cluster) {
+            self.read_unasked(now, &key);
         }
     }
 
-    /// Runs `step` on the queue of a key.
+    /// Runs `step` on the queue of a key. The queue is out of the table meanwhile, so that `step`
+    /// can change both it and the proposer.
     fn with_queue(
         &mut self,
-        at: &mut Moment<'_, T>,
+        cx: &mut ProposerContext<'_, T>,
         place: &Place,
-        step: impl FnOnce(&mut Self, &mut Moment<'_, T>, &mut KeyQueue<T>),
+        step: impl FnOnce(&mut Self, &mut ProposerContext<'_, T>, &mut KeyQueue<T>),
     ) {
         let Some((place, mut queue)) = self.queues.remove_entry(place) else { return };
-        step(self, at, &mut queue);
+        step(self, cx, &mut queue);
         self.put_back(place, queue);
     }
 
-    /// Gives a queue its next permit and its timer, or drops it.
+    /// Returns a queue to the table, or drops it if it is idle. Lets it wait for its next round,
+    /// and updates its timer.
     fn put_back(&mut self, place: Place, mut queue: Box<KeyQueue<T>>) {
         queue.wait_for_permit(&mut self.shares);
 
@@ -418,28 +454,35 @@ impl<T> Proposer<T> {
         }
     }
 
-    fn respond(&mut self, at: &mut Moment<'_, T>, waiter: Waiter<T>, response: PeerResponse) {
+    fn respond(
+        &mut self,
+        cx: &mut ProposerContext<'_, T>,
+        waiter: Waiter<T>,
+        response: PeerResponse,
+    ) {
         self.shares.release(waiter.tenant, waiter.bytes);
-        at.out.extend(waiter.from.map(|to| ProposerEffect::Respond { to, response }));
+        cx.out.extend(waiter.from.map(|to| ProposerEffect::Respond { to, response }));
     }
 
-    /// Ends a request without an outcome.
-    fn give_up(&mut self, at: &mut Moment<'_, T>, waiter: Waiter<T>, why: RequestError) {
+    /// Ends a request without an outcome. If a replica may have accepted the write, the error is
+    /// `unknown` in place of `why`.
+    fn give_up(&mut self, cx: &mut ProposerContext<'_, T>, waiter: Waiter<T>, why: RequestError) {
         self.metrics.unknown += u64::from(waiter.was_proposed);
         let error =
             if waiter.was_proposed { RequestError::Unknown { acked: 0, needed: 1 } } else { why };
-        self.respond(at, waiter, refused(error));
+        self.respond(cx, waiter, refused(error));
     }
 }
 
 impl<T> Waiter<T> {
     /// Returns the name of a turn and the step about it, if this request is one.
-    fn turn_step(&self) -> Option<(IdempotencyKey, TurnStep)> {
+    fn turn_step(&self) -> Option<TurnProposal> {
         let TransactionStep::Turn(step) = self.step()? else { return None };
-        Some((self.write.as_ref()?.idempotency_key, step.clone()))
+        Some(TurnProposal { id: self.write.as_ref()?.idempotency_key, step: step.clone() })
     }
 
-    /// Returns why the write is made only if it deletes a value or renews a lease.
+    /// Returns the error for a write that must not take more space, because of a full disk or a
+    /// quota. Such a write is still made if it deletes a value or renews a lease.
     fn lack_of_space(&self, cluster: ClusterView<'_>, place: &Place) -> Option<RequestError> {
         if self.ends_transaction() {
             return None;
@@ -467,7 +510,7 @@ const fn refused(error: RequestError) -> PeerResponse {
 }
 
 /// The tenant whose shares the proposer's own reads count for.
-const LEASE_READER: Tenant = Tenant::BACKGROUND;
+const OWN_READS: Tenant = Tenant::BACKGROUND;
 /// Memory of a waiting request without its value, in bytes: its places in the queues.
 const REQUEST_BYTES: usize = 1 << 10;
 /// Time reserved for the way of a response to the coordinator.

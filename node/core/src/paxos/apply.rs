@@ -29,6 +29,8 @@ pub(super) fn apply(
     version: Version,
     wall: WallTime,
 ) -> Result<NextContent, Unmet> {
+    // A write with an older fencing token comes from a client that has lost its lock. Only
+    // `Refence`, which corrects a wrong token, may lower it.
     let greatest = state.ledger.fence;
     let lease = state.ledger.lease;
     let fence = fence.unwrap_or(greatest);
@@ -37,7 +39,7 @@ pub(super) fn apply(
     }
 
     let next = |value, lease| NextContent { value, lease, fence, number: None };
-    let fitting = |value: Value, bytes_max: usize| {
+    let within_limit = |value: Value, bytes_max: usize| {
         if value.bytes.len() > bytes_max {
             Err(Unmet::TooLarge)
         } else {
@@ -54,6 +56,8 @@ pub(super) fn apply(
         Change::Delete { condition } => check(state, condition).map(|()| next(None, None)),
         Change::Add { by, least, most } => {
             let number = number(state)?;
+            // Only the bound in the direction of the change applies. So a number that is out of
+            // bounds can move back towards them.
             let is_allowed = |sum: &i64| {
                 (by >= 0 || least.is_none_or(|least| *sum >= least))
                     && (by <= 0 || most.is_none_or(|most| *sum <= most))
@@ -75,7 +79,7 @@ pub(super) fn apply(
         }
         Change::Release { fence } => own_lease(fence).map(|_| next(None, None)),
         Change::Refence { .. } => Ok(next(state.expiring_value(), lease)),
-        Change::Group(ref change) => fitting(
+        Change::Group(ref change) => within_limit(
             groups::apply(state.value.as_ref(), change, wall).map_err(Unmet::Group)?,
             groups::ROW_BYTES_MAX,
         ),
@@ -84,7 +88,7 @@ pub(super) fn apply(
             let parents = parents.as_deref().filter(|_| !Rule::UnlistedFieldsStay.is_broken());
             let value = patched(state, patch, filter.as_deref(), parents)?;
             let expires_at = patch.expires_at.or(state.ledger.expires_at);
-            fitting(Value { expires_at, ..value }, VERSIONED_BYTES_MAX)
+            within_limit(Value { expires_at, ..value }, VERSIONED_BYTES_MAX)
         }
     }
 }

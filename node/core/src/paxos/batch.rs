@@ -1,9 +1,13 @@
 //! Applies the requests of a round to its draft, and responds to them when the round is won.
 //!
-//! Shape: a write that an intent blocks stays in the queue for `intent_wait`. A `Resolve` brings it
-//! back into the batch, so one round hands a busy key to the next transaction.
+//! A transaction locks a key by storing an *intent* in it, and its `Resolve` step removes that
+//! again. A write that meets an intent is *blocked*: it stays in the queue for up to `intent_wait`.
+//! A `Resolve` brings it back into the batch, so that a single round hands a busy key from one
+//! transaction to the next.
+//!
 //! Source: docs/design/transactions.md#contention.
-//! Invariant: an outcome leaves only when a majority has the state that it describes.
+//! Invariant: an outcome leaves only when a majority has the state that it describes. Even "the
+//! condition does not hold" may rest on a state that is never decided.
 
 use rand_core::Rng;
 use shoal_protocol::address::Place;
@@ -16,7 +20,7 @@ use shoal_protocol::transaction::{StepResult, Transaction, TransactionStep, inte
 
 use super::ledger::{Draft, Unapplied, record_in};
 use super::queue::{KeyQueue, Waiter};
-use super::{Moment, Proposer, ProposerEffect};
+use super::{Proposer, ProposerContext, ProposerEffect};
 use crate::rules::Rule;
 
 /// The position of a request in its batch. Requests of equal rank keep the order of their arrival.
@@ -34,7 +38,7 @@ impl<T> Proposer<T> {
     /// Gives each write of the batch its outcome, or ends it with an error.
     pub(super) fn apply_batch(
         &mut self,
-        at: &mut Moment<'_, T>,
+        cx: &mut ProposerContext<'_, T>,
         queue: &mut KeyQueue<T>,
         draft: &mut Draft,
     ) {
@@ -44,13 +48,13 @@ impl<T> Proposer<T> {
         queue.batch.sort_by_key(Waiter::rank);
 
         for mut waiter in std::mem::take(&mut queue.batch) {
-            let lack = waiter.lack_of_space(at.cluster, &queue.place);
-            match self.apply_request(&queue.place, &mut waiter, draft, lack) {
+            let no_space = waiter.lack_of_space(cx.cluster, &queue.place);
+            match self.apply_request(&queue.place, &mut waiter, draft, no_space) {
                 Ok(()) => {
-                    self.note_contention(at.cluster.now.instant, &queue.place, &mut waiter);
+                    self.note_contention(cx.cluster.now.instant, &queue.place, &mut waiter);
                     queue.batch.push(waiter);
                 }
-                Err(error) => self.give_up(at, waiter, error),
+                Err(error) => self.give_up(cx, waiter, error),
             }
         }
     }
@@ -71,12 +75,14 @@ impl<T> Proposer<T> {
         }
     }
 
+    /// Applies one request, and keeps its outcome in the waiter. With `no_space`, only a write that
+    /// takes no space is applied; any other fails with that error.
     fn apply_request(
         &mut self,
         place: &Place,
         waiter: &mut Waiter<T>,
         draft: &mut Draft,
-        lack: Option<RequestError>,
+        no_space: Option<RequestError>,
     ) -> Result<(), RequestError> {
         let Some(write) = waiter.write.as_deref() else { return Ok(()) };
         let applied = if let Change::Step(step) = &write.change {
@@ -85,10 +91,10 @@ impl<T> Proposer<T> {
                     place,
                     write.idempotency_key,
                     step,
-                    lack.is_some() && write.change.brings_content(),
+                    no_space.is_some() && write.change.brings_content(),
                 )
                 .map(stepped)
-        } else if lack.is_some() {
+        } else if no_space.is_some() {
             draft.apply_removal(write).map(PeerResponse::Decided)
         } else {
             draft.apply(write).map(PeerResponse::Decided)
@@ -97,10 +103,12 @@ impl<T> Proposer<T> {
         waiter.was_proposed |= applied.is_ok();
         waiter.outcome = Some(applied.or_else(|why| match why {
             Unapplied::Blocked(by) => Ok(stepped(StepResult::Blocked { by: *by, object: None })),
-            Unapplied::TakesSpace => Err(lack.unwrap_or(RequestError::DiskFull)),
+            Unapplied::TakesSpace => Err(no_space.unwrap_or(RequestError::DiskFull)),
             Unapplied::Reused => Err(RequestError::IdempotencyKeyReused),
             Unapplied::TooManyRecords => Err(RequestError::overloaded(Resource::Requests)),
             Unapplied::IdempotencyKey { fitting: stamp } => {
+                // Offer the client a key that would be accepted. Its slot is new, because this
+                // proposer may not know the latest stamp of the old one.
                 let mut slot = self.rng.next_u64();
                 if matches!(write.change, Change::Step(_)) {
                     slot = Transaction::next_slot(write.idempotency_key.slot, slot);
@@ -116,17 +124,19 @@ impl<T> Proposer<T> {
     /// after all its writes.
     pub(super) fn respond_to_batch(
         &mut self,
-        at: &mut Moment<'_, T>,
+        cx: &mut ProposerContext<'_, T>,
         queue: &mut KeyQueue<T>,
         state: &Versioned,
     ) {
+        // The proposer's own read has found an open transaction, whose coordinator may have died.
+        // Have the node recover it.
         if queue.batch.iter().any(|waiter| waiter.from.is_none())
             && state.ledger.has_open_transaction()
         {
-            at.out.push(unsettled(&queue.place, state));
+            cx.out.push(unsettled(&queue.place, state));
         }
 
-        set_blocked_aside(at, queue);
+        set_blocked_aside(cx, queue);
         let mut shown = None;
         for mut waiter in std::mem::take(&mut queue.batch) {
             let response = match (waiter.outcome.take(), waiter.record) {
@@ -134,18 +144,18 @@ impl<T> Proposer<T> {
                 (None, Some(key)) => stepped(record_in(&state.ledger, key)),
                 (None, None) => shown.get_or_insert_with(|| current(state)).clone(),
             };
-            self.respond(at, waiter, response);
+            self.respond(cx, waiter, response);
         }
     }
 
-    /// Responds to the blocked writes that have waited long enough. Their coordinators then settle
-    /// the intent.
-    pub(super) fn end_waits(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
-        let now = Some(at.cluster.now.instant);
+    /// Responds to the blocked writes that have waited long enough. Their coordinators then look up
+    /// the blocking transaction, and apply or drop its intent.
+    pub(super) fn end_waits(&mut self, cx: &mut ProposerContext<'_, T>, queue: &mut KeyQueue<T>) {
+        let now = Some(cx.cluster.now.instant);
         for mut waiter in queue.blocked.extract_if(.., |waiter| waiter.blocked_until <= now) {
             let response =
                 waiter.outcome.take().expect("a blocked write has `Blocked` as its outcome");
-            self.respond(at, waiter, response);
+            self.respond(cx, waiter, response);
         }
     }
 }
@@ -183,16 +193,16 @@ impl<T> Waiter<T> {
 }
 
 /// Takes the blocked writes out of the batch. They wait for the next `Resolve`, or for `end_waits`.
-pub(super) fn set_blocked_aside<T>(at: &Moment<'_, T>, queue: &mut KeyQueue<T>) {
+pub(super) fn set_blocked_aside<T>(cx: &ProposerContext<'_, T>, queue: &mut KeyQueue<T>) {
     for mut waiter in queue.batch.extract_if(.., |waiter| waiter.is_blocked()) {
-        let wait = intent_wait(at.cluster.farthest(queue.partition));
-        waiter.blocked_until.get_or_insert(waiter.deadline.min(at.cluster.now.instant + wait));
+        let wait = intent_wait(cx.cluster.farthest(queue.partition));
+        waiter.blocked_until.get_or_insert(waiter.deadline.min(cx.cluster.now.instant + wait));
         queue.blocked.push(waiter);
     }
 }
 
-/// Returns the response to a read. Under the intent of a write, only the record tells whether the
-/// value is still current.
+/// Returns the response to a read. If a transaction intends to write the key, it may have committed
+/// already. The coordinator must then ask its record whether the value is still current.
 fn current(state: &Versioned) -> PeerResponse {
     let object = state.shown().encode();
     match &state.ledger.intent {

@@ -1,4 +1,6 @@
-//! Reads the rows in which sweeps have found an expired value or an open transaction.
+//! Reads the rows in which the store's background sweeps have found an expired value or an open
+//! transaction. Such a read deletes the value, or starts the recovery of the transaction, although
+//! no client asks for the key.
 //!
 //! Shape: all replicas of a row find it, and the first reachable proposer reads it. A read begins
 //! whenever another has ended, so values are deleted about as fast as one client can write them.
@@ -11,7 +13,7 @@ use shoal_protocol::id::NodeId;
 use shoal_storage::{DueRows, RowKey};
 
 use super::lease_timers::rank;
-use super::{LEASE_READER, Proposer, REQUEST_BYTES};
+use super::{OWN_READS, Proposer, REQUEST_BYTES};
 use crate::quorum::{ClusterView, majorities};
 
 /// The keys that wait for their reads.
@@ -22,9 +24,11 @@ pub(super) struct DueReads {
 }
 
 impl<T> Proposer<T> {
+    /// Queues the rows that a sweep has found. Transactions go first, because they block their
+    /// keys.
     pub(super) fn found(&mut self, cluster: ClusterView<'_>, rows: DueRows) {
         for (key, lease) in rows.locks {
-            self.remembered.timers.found(cluster, key, lease);
+            self.caches.timers.found(cluster, key, lease);
         }
 
         let due = &mut self.due;
@@ -43,19 +47,19 @@ impl<T> Proposer<T> {
     /// Begins as many reads as may be in flight.
     pub(super) fn read_due(&mut self, cluster: ClusterView<'_>) {
         while !self.due.keys.is_empty()
-            && self.shares.bytes_of(LEASE_READER) < READS_COUNT_MAX * REQUEST_BYTES
+            && self.shares.bytes_of(OWN_READS) < READS_COUNT_MAX * REQUEST_BYTES
             && let Some(key) = self.due.keys.pop_front()
         {
             self.due.bytes -= key_bytes(&key);
             if rank(cluster, &key) == Some(0) && has_majority(cluster, &key) {
-                self.read_lock(cluster.now.instant, &key);
+                self.read_unasked(cluster.now.instant, &key);
             }
         }
     }
 }
 
-/// Returns whether a read can get its votes. One that fails at once causes no input, which the next
-/// reads wait for.
+/// Returns whether a read can get its votes. A read that cannot is not begun: it would fail without
+/// any response, and further reads begin only after an input.
 fn has_majority(cluster: ClusterView<'_>, key: &RowKey) -> bool {
     let can_vote =
         |node: &NodeId| cluster.alive.contains(node) && !cluster.replaced.contains_key(node);

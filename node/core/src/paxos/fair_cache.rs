@@ -1,7 +1,8 @@
 //! A cache in which one tenant cannot push out the entries of others.
 //!
 //! Shape: each entry belongs to the tenant that has put it there. A full cache drops the oldest
-//! entry of the largest subject of the credential that holds most. Units: bytes.
+//! entry of the tenant that holds most. Tenants are compared by the total of their credential
+//! first, so that an application gains nothing by having many users. Units: bytes.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;

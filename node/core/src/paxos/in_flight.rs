@@ -79,8 +79,8 @@ impl OpenVotes {
         Some(sent)
     }
 
-    /// Keeps a pending handoff until the response to `request_id` shows whether it is one. Returns
-    /// it if the request is not open.
+    /// Holds a pending handoff back until the response to `request_id` shows whether it is needed.
+    /// Returns it if that request is not in flight.
     pub(super) fn keep(
         &mut self,
         request_id: Option<RequestId>,
@@ -133,8 +133,9 @@ impl OpenVotes {
 /// Most weight of the open requests to one node, in bytes: more than the largest states of all
 /// rounds have.
 const LOAD_MAX: usize = 32 << 20;
-/// How long a replica may take to vote. Guess: far longer than the slowest disk that is still
-/// useful.
+/// How long a replica may take to vote. Guess: far longer than a sync on the slowest disk that is
+/// still useful. A shorter time would discard the votes of slow replicas; a longer one keeps the
+/// requests to a hung replica in memory.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ impl<T> Proposer<T> {
     /// The first invariant that does not hold.
     pub fn check_invariants(&self) -> Result<(), Violation> {
         self.votes.check_invariants()?;
-        self.remembered.check_invariants()?;
+        self.caches.check_invariants()?;
 
         let all: Vec<_> =
             self.queues.select(|_, _| true).into_iter().map(|(_, queue)| &**queue).collect();

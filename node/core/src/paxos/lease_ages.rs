@@ -1,7 +1,13 @@
 //! Measures how long this process has known the version of each key with a lease.
 //!
-//! Shape: the first tenant that asks for a version owns the entry that all use. Each further one
-//! gets a copy, because the owner can push its entry out of the cache.
+//! A lease stores no time, because clocks differ. A renewal gives the key a new version. So if a
+//! proposer has known one version for the length of the lease, on its own monotonic clock, the
+//! lease has ended.
+//!
+//! The ages are in a `FairCache`. The first tenant that asks for a version owns the entry that all
+//! use. Each further tenant gets a copy in its own share. Otherwise the owner could keep a lock
+//! alive for ever, by pushing its entry out of the cache.
+//!
 //! Source: docs/design/conditional-writes.md#leases.
 //! Invariant: a lost entry only makes a lease last longer.
 
@@ -33,7 +39,8 @@ impl LeaseAges {
         Self(FairCache::new(BYTES_MAX))
     }
 
-    /// Returns whether the state has a lease that was not renewed for its length.
+    /// Returns whether the state has a lease that was not renewed for its length. Notes the version
+    /// for each requester that does not know it yet.
     pub(super) fn has_ended(
         &mut self,
         now: Instant,
@@ -50,6 +57,8 @@ impl LeaseAges {
             entry.filter(|entry| entry.version == version || Rule::RenewalsResetAges.is_broken())
         };
 
+        // Use the earliest time at which the shared entry or a requester's copy has seen this
+        // version.
         let entries =
             requesters.clone().map(Some).chain([None]).filter_map(|copy_of| known(self, copy_of));
         let since = entries.map(|entry| entry.since).min().unwrap_or(now);

@@ -78,6 +78,8 @@ impl LeaseTimers {
         }
         self.paused_until = now + READS_PERIOD;
 
+        // Set each timer again, for the case that its read fails. Drop those of keys that this node
+        // no longer holds.
         let due = self.order.iter().take_while(|(due, _)| *due <= now).take(READS_COUNT_MAX);
         let mut keys: Vec<RowKey> = due.map(|(_, key)| key.clone()).collect();
         keys.retain(|key| {
@@ -126,6 +128,7 @@ impl LeaseTimers {
 /// not hold the key any more.
 pub(super) fn rank(cluster: ClusterView<'_>, key: &RowKey) -> Option<u32> {
     cluster.keyspaces.get(&key.keyspace()).filter(|info| info.spec.kind.has_votes())?;
+    // This is the order in which coordinators try the proposers.
     let mut owners = cluster.rings.owners(key.partition());
     order_proposers(&key.place(), &mut owners);
     cluster.prefer_first_region(key.partition(), &mut owners);
@@ -138,13 +141,15 @@ fn timer_bytes(key: &RowKey) -> usize {
     TIMER_BYTES + 2 * key.as_bytes().len()
 }
 
-/// Time for one read of a lock. Guess: several rounds between continents.
+/// Time for one read of a lock. Guess: several rounds between continents. With less, such reads
+/// could never end; with more, a failed one is repeated later.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time between the reads of two replicas, so that their rounds do not compete. Guess: a slow
-/// round.
+/// Time between the reads of two replicas, so that their rounds do not compete. Guess: the time of
+/// a slow round. With less, rounds collide; with more, a lease ends later if the first proposer
+/// misses it.
 const STAGGER: Duration = Duration::from_secs(1);
 /// At most so many reads begin in each period. Guess: a small part of the rounds that a proposer
-/// can run.
+/// can run. More would compete with clients; fewer would end leases late when many are due at once.
 const READS_COUNT_MAX: usize = 8;
 const READS_PERIOD: Duration = Duration::from_millis(10);
 /// Memory of a timer without its key.

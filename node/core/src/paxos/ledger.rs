@@ -1,8 +1,17 @@
 //! Applies writes to the state of a key, each exactly once.
 //!
-//! Shape: each write that is made takes the next ballot of the proposer's epoch as its version.
-//! Every write, made or refused, leaves a stored result. Another attempt of it finds the stored
-//! result, and gets the same outcome.
+//! A client that gets no response repeats its write, perhaps at another proposer. Its first attempt
+//! may have been decided, and "add 1" must not count twice. So the state of a key includes a
+//! *ledger* with the *stored results* of recent writes, made or refused. A repetition finds its
+//! stored result, and gets the same outcome.
+//!
+//! A write is named by its *idempotency key*: a *slot*, which a client uses for one write at a
+//! time, and a *stamp*, which is about the time. The ledger keeps the latest result of each slot,
+//! for a limited time, and remembers the greatest stamp that it has dropped. A write without a
+//! result whose stamp is no greater may have been made before, so it is refused.
+//!
+//! Each write that is made takes the next ballot of the proposer's epoch as its version.
+//!
 //! Source: docs/design/conditional-writes.md#idempotency-keys.
 //! Invariant: a write without a stored result whose stamp is above `Ledger::dropped` has not been
 //! applied to this state.
@@ -109,6 +118,8 @@ impl Draft {
         })
     }
 
+    /// Returns the stored outcome of a write. If it has none, lets `decide` make the write, and
+    /// stores that outcome.
     fn apply_once(
         &mut self,
         write: &ConditionalWrite,
@@ -117,44 +128,53 @@ impl Draft {
         let idempotency_key = write.idempotency_key;
         let digest = write.digest();
         let ledger = &self.state.ledger;
-        let earlier = ledger
+        let index_of_slot = ledger
             .stored_results
             .iter()
             .position(|stored| stored.idempotency_key.slot == idempotency_key.slot);
-        let stored = earlier
-            .map(|at| ledger.stored_results[at])
+        let stored = index_of_slot
+            .map(|index| ledger.stored_results[index])
             .filter(|_| !Rule::StoredResultsAreRead.is_broken());
+
+        // A repetition gets the outcome of the first attempt.
         if let Some(stored) = stored
-            .filter(|stored| stored.idempotency_key == idempotency_key && stored.digest == digest)
+            && stored.idempotency_key == idempotency_key
+            && stored.digest == digest
         {
             return Ok(stored.outcome);
         }
 
+        // The write is certainly new only if its stamp is above that of its slot's result, or, if
+        // the slot has none, above all dropped ones.
         let dropped = if Rule::DroppedResultsCount.is_broken() { Stamp(0) } else { ledger.dropped };
-        if idempotency_key.stamp <= stored.map_or(dropped, |stored| stored.idempotency_key.stamp)
-            || self.is_too_far_ahead(idempotency_key)
-        {
-            let newest = ledger
-                .stored_results
-                .last()
-                .map_or(ledger.dropped, |last| last.idempotency_key.stamp);
-            return Err(Unapplied::IdempotencyKey {
-                fitting: newest.min(self.present()).next(self.wall),
-            });
+        let known_until = stored.map_or(dropped, |stored| stored.idempotency_key.stamp);
+        if idempotency_key.stamp <= known_until || self.is_too_far_ahead(idempotency_key) {
+            return Err(Unapplied::IdempotencyKey { fitting: self.fitting_stamp() });
         }
 
         self.check_unblocked(write)?;
         let outcome = decide(self)?;
+
+        // A refusal is stored, too. Otherwise a late attempt could succeed after the client was
+        // told that the write had failed.
         if outcome.is_ok() || !Rule::RefusalsAreStored.is_broken() {
             let stored_results = &mut self.state.ledger.stored_results;
-            if let Some(at) = earlier {
-                stored_results.remove(at);
+            if let Some(index) = index_of_slot {
+                stored_results.remove(index);
             }
-            let at = stored_results
+            let index = stored_results
                 .partition_point(|stored| stored.idempotency_key.stamp <= idempotency_key.stamp);
-            stored_results.insert(at, StoredResult { idempotency_key, digest, outcome });
+            stored_results.insert(index, StoredResult { idempotency_key, digest, outcome });
         }
         Ok(outcome)
+    }
+
+    /// Returns a stamp that the ledger would accept in a new slot.
+    fn fitting_stamp(&self) -> Stamp {
+        let ledger = &self.state.ledger;
+        let newest =
+            ledger.stored_results.last().map_or(ledger.dropped, |last| last.idempotency_key.stamp);
+        newest.min(self.present()).next(self.wall)
     }
 
     /// Returns the state that the draft began with. All requests must have been left unapplied.
@@ -167,6 +187,9 @@ impl Draft {
         self.drop_old_records();
         let ledger = &mut self.state.ledger;
         let limits = self.limits;
+
+        // The results are sorted by stamp. Drop the oldest, and remember the greatest stamp among
+        // them.
         let oldest = Stamp::of(WallTime(self.wall.0.saturating_sub(limits.age_ms_max)));
         let aged_count =
             ledger.stored_results.partition_point(|stored| stored.idempotency_key.stamp < oldest);
@@ -180,9 +203,10 @@ impl Draft {
             ledger.dropped = ledger.dropped.max(last.idempotency_key.stamp);
         }
 
-        // A state without a new version needs a ballot, too.
-        let is_unused = self.last.0 != ledger.version.0 || self.last == self.state.ballot;
-        Versioned { ballot: Ballot(self.last.0 + u64::from(is_unused)), ..self.state }
+        // The state takes the ballot of its last write. If this draft did not end with a write, it
+        // needs a ballot of its own.
+        let needs_own_ballot = self.last.0 != ledger.version.0 || self.last == self.state.ballot;
+        Versioned { ballot: Ballot(self.last.0 + u64::from(needs_own_ballot)), ..self.state }
     }
 
     /// Returns whether a stamp is refused because it lies in the future. The stored results with
@@ -217,12 +241,14 @@ impl Draft {
         Stamp::of(WallTime(self.wall.0.saturating_add(ms)))
     }
 
+    /// Checks the write's condition, and makes the write if it holds.
     fn decide(&mut self, write: &ConditionalWrite) -> Outcome {
         let next = self.next_content(&write.change, write.fence, Version(self.last.0 + 1))?;
         self.state.ledger.fence = next.fence;
         Ok(Done { number: next.number, ..self.write(next.value, next.lease) })
     }
 
+    /// Replaces the value. The next ballot becomes its version.
     fn write(&mut self, value: Option<Value>, lease: Option<LeaseTerms>) -> Done {
         self.last.0 += 1;
         self.set_value(value);
@@ -233,8 +259,9 @@ impl Draft {
     }
 }
 
-/// Lead of a stamp that still counts as the present, in ms. Guess: far more than that of a
-/// synchronized clock.
+/// Lead of a stamp that still counts as the present, in ms. Guess: far more than the lead of a
+/// synchronized clock. With less, ordinary clients would count as ahead; with more, clients that
+/// are ahead could push out the results of others.
 const PRESENT_MS: u64 = 500;
 
 #[cfg(test)]

@@ -1,7 +1,13 @@
-//! One phase of a Paxos round: one request to the replicas of a key, and the count of their votes.
+//! A *poll*: the count of the votes in one phase of a Paxos round. `rounds` explains the phases.
 //!
-//! Invariants: a poll needs a majority in each active layout, and belongs to one view. The vote of
-//! a store that is known to be replaced does not count (docs/decisions/0014).
+//! Paxos assumes that acceptors never forget, and that their set is fixed. Neither holds in a real
+//! cluster, so two rules are added:
+//!
+//! - A replica that has lost its store does not vote until it has caught up, and a vote that it
+//!   cast before does not count (docs/decisions/0014). It could otherwise form a majority with a
+//!   replica that has missed a write.
+//! - While partitions move, a poll needs a majority under each active layout, so that it overlaps
+//!   with the majorities of both old and new holders. A poll belongs to one cluster view.
 
 use std::time::Duration;
 
@@ -27,7 +33,9 @@ pub(super) struct Poll {
     pub(super) waiting: SortedMap<NodeId, RequestId>,
     /// Replicas that have granted what was asked.
     granted: SortedMap<NodeId, Standing>,
+    /// The store and lsn of each vote. They show whether that store has been replaced since.
     acks: WriteAcks,
+    /// The majorities that are needed.
     tally: Tally,
     /// Whether a replica has refused because its disk is nearly full.
     pub(super) is_full: bool,
@@ -40,11 +48,11 @@ pub(super) struct Poll {
 pub(super) enum RoundPhase {
     /// Reads the nearest replica, to learn which epoch is free.
     Peek,
-    /// Reads replicas until a majority vouches for one state.
+    /// Reads replicas until a majority has voted for the same state.
     Read,
-    /// Asks for an epoch, and learns the newest state.
+    /// Phase 1: asks for the promise of an epoch, and learns the newest state.
     Prepare(Epoch),
-    /// Has a new state stored.
+    /// Phase 2: asks the replicas to store a new state.
     Accept,
 }
 
@@ -57,7 +65,7 @@ impl Poll {
         newest: Versioned,
     ) -> Self {
         let mut untried = cluster.rings.owners(partition);
-        untried.retain(|node| cluster.alive.contains(node) && has_memory(cluster, *node));
+        untried.retain(|node| cluster.alive.contains(node) && has_kept_its_votes(cluster, *node));
         cluster.sort_by_preference(&mut untried);
 
         Self {
@@ -90,19 +98,23 @@ impl Poll {
         cluster: ClusterView<'_>,
         is_hedge: bool,
     ) -> Option<NodeId> {
-        let is_first_own = self.granted.is_empty() && self.waiting.contains_key(&cluster.me);
-        let is_coming =
-            |node: &NodeId| self.waiting.contains_key(node) || self.vouches(cluster, *node);
+        // This node's own replica responds without a round trip. The others then need not send the
+        // state if theirs is the same.
+        let awaits_own_vote = self.granted.is_empty() && self.waiting.contains_key(&cluster.me);
+        let may_agree = |node: &NodeId| {
+            self.waiting.contains_key(node) || self.has_voted_for_newest(cluster, *node)
+        };
         let is_needed = |node: &NodeId| match self.phase {
             _ if is_hedge => true,
             RoundPhase::Prepare(_) | RoundPhase::Accept => true,
             RoundPhase::Peek => self.waiting.is_empty(),
-            RoundPhase::Read => !is_first_own && self.tally.lacks(*node, is_coming),
+            RoundPhase::Read => !awaits_own_vote && self.tally.lacks(*node, may_agree),
         };
         self.untried.iter().position(is_needed).map(|at| self.untried.remove(at))
     }
 
-    /// Counts a vote. An object that cannot be read makes it void.
+    /// Counts a vote, and keeps its state if that has the highest ballot so far. A vote whose state
+    /// cannot be decoded is ignored.
     pub(super) fn count(&mut self, from: NodeId, voted: Voted) {
         let Voted { vote, applied } = voted;
         if vote.is_granted && vote.standing.accepted > self.newest.ballot {
@@ -121,13 +133,16 @@ impl Poll {
     pub(super) fn is_won(&self, cluster: ClusterView<'_>) -> bool {
         let (count, needed) = match self.phase {
             RoundPhase::Peek => return !self.granted.is_empty(),
-            RoundPhase::Read => self.tally.reach(|node| self.vouches(cluster, *node)),
+            RoundPhase::Read => self.tally.reach(|node| self.has_voted_for_newest(cluster, *node)),
             RoundPhase::Prepare(_) | RoundPhase::Accept => self.reach(cluster),
         };
         count >= needed
     }
 
-    /// Completes a poll that is won: if a majority has no state, the key may have been purged.
+    /// Completes a poll that is won. If a majority has no state, the key may be new, or may have
+    /// been deleted and purged. So it is given the highest version and stamps that a purged row can
+    /// have had (the *floor* of the GC horizon). Versions then still grow, and an old write cannot
+    /// be applied twice.
     pub(super) fn with_floor(mut self, horizon: Day) -> Self {
         if self.newest.ballot == Ballot(0) && self.phase != RoundPhase::Peek {
             self.newest = Versioned::missing(horizon);
@@ -170,6 +185,8 @@ impl Poll {
         now.since(self.began)
     }
 
+    /// Returns whether a replica has granted the request, from a store that has not been replaced
+    /// since.
     fn counts(&self, cluster: ClusterView<'_>, node: NodeId) -> bool {
         let is_kept =
             self.acks.counts(node, cluster.replaced) || Rule::ReplacedStoresDoNotVote.is_broken();
@@ -177,7 +194,9 @@ impl Poll {
     }
 
     /// Returns whether a replica has the newest state, and will show it to every later epoch.
-    fn vouches(&self, cluster: ClusterView<'_>, node: NodeId) -> bool {
+    /// Having it is not enough: repair can copy a failed proposal to a replica that has already
+    /// promised a later epoch without it.
+    fn has_voted_for_newest(&self, cluster: ClusterView<'_>, node: NodeId) -> bool {
         let is_vote = |standing: &Standing| {
             standing.accepted == self.newest.ballot
                 && (standing.is_vote() || Rule::CopiesAreNoVotes.is_broken())
@@ -201,7 +220,7 @@ impl Poll {
     }
 }
 
-fn has_memory(cluster: ClusterView<'_>, node: NodeId) -> bool {
+fn has_kept_its_votes(cluster: ClusterView<'_>, node: NodeId) -> bool {
     !cluster.replaced.contains_key(&node) || Rule::VotesNeedMemory.is_broken()
 }
 

@@ -1,14 +1,24 @@
-//! The requests that wait for one key, and the shares of tenants in the proposer's memory and
-//! rounds.
+//! The requests that wait for one key, and the tenants' shares of the proposer's memory and rounds.
 //!
-//! Shape: a round asks for votes in the name of one tenant, its *sponsor*, whose limits at the
-//! replicas can make it fail. So after a failed round, the tenants that wait get rounds of their
-//! own, one after the other, until one succeeds.
-//! Invariants: otherwise the requests for one key are decided in the order of their arrival, but
-//! for `BatchRank`. A key has one round at a time. The next free round goes to the credential that
-//! has the fewest, and there to the subject that has.
-//! A key waits in the queues of all tenants that want it, so the
-//! long queue of one delays no other.
+//! A key has one round at a time. The round takes a *batch* of the waiting requests, in the order
+//! of their arrival (but see `BatchRank`). The number of rounds is limited, so a key first needs a
+//! *permit*:
+//!
+//! ```text
+//!          requests wait             `ProposerShares::next_permit`
+//!   None ----------------> Awaited -------------------------------> Running
+//!    ^                                                                 |
+//!    +-------------- the round ends; after a failure, with a pause ----+
+//! ```
+//!
+//! The next permit goes to the tenant with the fewest running rounds: first by credential, then by
+//! user within that. A key stands in line with each tenant that has a request for it, so one
+//! tenant's long line delays no other.
+//!
+//! A round asks for votes in the name of one tenant, its *sponsor*. Replicas may delay or refuse it
+//! because of that tenant's limits, which would fail the whole batch again and again. So after a
+//! failed round, the other tenants get rounds of their own, one after the other, until one
+//! succeeds.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -40,27 +50,35 @@ pub(super) struct KeyQueue<T> {
     pub(super) permit: RoundPermit,
     /// The tenants in whose queues the key stands, in order of their ids.
     queues: SmallVec<[Tenant; 2]>,
+    /// The present phase of the running round.
     pub(super) poll: Option<Poll>,
-    /// The end of the backoff after a failed round.
-    pub(super) paused_until: Option<Instant>,
-    /// Failed rounds in a row.
-    pub(super) failures_count: u32,
+    pub(super) retries: Retries,
     /// The tenant in whose name the round asks for votes: its first writer, or else its first
     /// reader. The tenant stays if its requests end early, because the round still writes the
     /// state.
     pub(super) sponsor: Tenant,
-    /// The sponsor of the last round, if that has failed.
-    pub(super) failed_sponsor: Option<Tenant>,
-    /// The tenant that has this round to itself.
-    only: Option<Tenant>,
+    /// The tenant that has this round to itself, after the round of another one has failed.
+    exclusive_to: Option<Tenant>,
     /// The latest epoch that a replica has named.
     pub(super) promised: Epoch,
     /// The size of the value, as far as a round has seen it.
     pub(super) value_bytes: usize,
-    /// The votes that the last failed poll got, and those that it needed.
-    pub(super) reach: (u8, u8),
     /// The time under which the queue stands in the proposer's timers.
     pub(super) timer: Option<Instant>,
+}
+
+/// What the failed rounds of a key leave for the next one.
+#[derive(Debug)]
+pub(super) struct Retries {
+    /// Failed rounds in a row.
+    pub(super) failures_count: u32,
+    /// The end of the backoff.
+    pub(super) paused_until: Option<Instant>,
+    /// The sponsor of the last round, if that has failed.
+    pub(super) failed_sponsor: Option<Tenant>,
+    /// The votes that the last failed poll got, and those that it needed, for the error of a
+    /// request that times out.
+    pub(super) votes: (u8, u8),
 }
 
 /// Whether a queue may run a round, and the tenant whose share that counts for.
@@ -71,9 +89,10 @@ pub(super) enum RoundPermit {
     Running(Tenant),
 }
 
+/// A request that waits for its outcome.
 #[derive(Debug)]
 pub(super) struct Waiter<T> {
-    /// `None` for the proposer's own read of a lock.
+    /// Where the response goes; `None` for a read that the proposer has begun itself.
     pub(super) from: Option<T>,
     pub(super) deadline: Instant,
     pub(super) tenant: Tenant,
@@ -119,7 +138,7 @@ impl ProposerShare {
 }
 
 impl<T> Waiter<T> {
-    /// Returns as how many requests of a batch this one counts.
+    /// Returns the weight of this request in a batch: 1, or more if it has to parse the value.
     fn load(&self) -> usize {
         let is_patch = self
             .write
@@ -148,14 +167,16 @@ impl<T> KeyQueue<T> {
             permit: RoundPermit::None,
             queues: SmallVec::new(),
             poll: None,
-            paused_until: None,
-            failures_count: 0,
+            retries: Retries {
+                failures_count: 0,
+                paused_until: None,
+                failed_sponsor: None,
+                votes: (0, 1),
+            },
             sponsor: Tenant::BACKGROUND,
-            failed_sponsor: None,
-            only: None,
+            exclusive_to: None,
             promised: Epoch(0),
             value_bytes: 0,
-            reach: (0, 1),
             timer: None,
         }
     }
@@ -168,11 +189,12 @@ impl<T> KeyQueue<T> {
 
     /// Chooses the requests of a new round.
     pub(super) fn begin_batch(&mut self) {
-        self.only = self.failed_sponsor.and_then(|failed| {
+        // After a failure, choose the next tenant after the failed sponsor, round robin by id.
+        self.exclusive_to = self.retries.failed_sponsor.and_then(|failed| {
             let others = self.batch.iter().chain(&self.waiting).map(|waiter| waiter.tenant);
             others.filter(|other| *other != failed).min_by_key(|other| (*other < failed, *other))
         });
-        if self.only.is_some() {
+        if self.exclusive_to.is_some() {
             for waiter in self.batch.drain(..).rev() {
                 self.waiting.push_front(waiter);
             }
@@ -189,9 +211,9 @@ impl<T> KeyQueue<T> {
             load += waiter.load();
             load <= BATCH_COUNT_MAX
         };
-        if let Some(only) = self.only {
+        if let Some(exclusive_to) = self.exclusive_to {
             for waiter in std::mem::take(&mut self.waiting) {
-                let is_taken = waiter.tenant == only && take(&waiter);
+                let is_taken = waiter.tenant == exclusive_to && take(&waiter);
                 if is_taken { self.batch.push(waiter) } else { self.waiting.push_back(waiter) }
             }
         } else {
@@ -254,8 +276,8 @@ impl<T> KeyQueue<T> {
     /// round can take seconds.
     pub(super) fn must_yield_to(&self, tenant: Tenant) -> bool {
         self.poll.is_some()
-            && self.only.is_none()
-            && self.failed_sponsor.is_some_and(|failed| failed != tenant)
+            && self.exclusive_to.is_none()
+            && self.retries.failed_sponsor.is_some_and(|failed| failed != tenant)
     }
 
     pub(super) fn has_writes(&self) -> bool {
@@ -283,8 +305,9 @@ impl<T> KeyQueue<T> {
 
     /// Asks for a permit if requests wait for one. Must be called after each `push`.
     pub(super) fn wait_for_permit(&mut self, shares: &mut ProposerShares) {
+        // A key that awaits its permit already stands in line for all requests but the newest.
         let known_count = match self.permit {
-            RoundPermit::None if self.paused_until.is_none() => 0,
+            RoundPermit::None if self.retries.paused_until.is_none() => 0,
             RoundPermit::Awaited => (self.batch.len() + self.waiting.len()).saturating_sub(1),
             RoundPermit::None | RoundPermit::Running(_) => return,
         };
@@ -324,8 +347,11 @@ impl<T> KeyQueue<T> {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let deadlines =
-            [self.first_deadline, self.paused_until, self.poll.as_ref().map(Poll::next_deadline)];
+        let deadlines = [
+            self.first_deadline,
+            self.retries.paused_until,
+            self.poll.as_ref().map(Poll::next_deadline),
+        ];
         let waits = self.blocked.iter().map(|waiter| waiter.blocked_until);
         deadlines.into_iter().chain(waits).flatten().min().filter(|_| !self.is_idle())
     }
@@ -337,7 +363,8 @@ impl<T> KeyQueue<T> {
     }
 
     pub(super) const fn unavailable(&self) -> RequestError {
-        RequestError::Unavailable { replied: self.reach.0, needed: self.reach.1, region: None }
+        let (replied, needed) = self.retries.votes;
+        RequestError::Unavailable { replied, needed, region: None }
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
@@ -348,7 +375,9 @@ impl<T> KeyQueue<T> {
             RoundPermit::Awaited => self.poll.is_none() && !self.queues.is_empty(),
             RoundPermit::None => {
                 self.poll.is_none()
-                    && (self.paused_until.is_some() || !self.queues.is_empty() || is_blocked)
+                    && (self.retries.paused_until.is_some()
+                        || !self.queues.is_empty()
+                        || is_blocked)
             }
         };
         ensure("a key has one round or waits for one", can_advance)?;
@@ -426,6 +455,7 @@ impl ProposerShares {
     /// go on.
     pub(super) fn note_value(&mut self, tenant: Tenant, bytes: usize) -> bool {
         let Some(share) = self.tenants.get_mut(&tenant) else { return true };
+        // A decaying maximum: one large value is forgotten after some rounds with small ones.
         share.value_bytes = bytes.max(share.value_bytes / 16 * 15);
         share.carries(self.rounds.of(tenant).subject)
     }
@@ -471,16 +501,19 @@ impl ProposerShares {
 /// Most requests in one round. A key keeps far more stored results, so the writes of a failed round
 /// still find theirs.
 pub(super) const BATCH_COUNT_MAX: usize = 128;
-/// A patch counts as so many requests, because it parses the whole value, and a round is decided in
-/// one step. Guess.
+/// The weight of a patch in a batch. It parses the whole value, and the event loop computes a round
+/// without a break. Guess: with a lower weight, a batch of patches holds up other clients for
+/// longer; with a higher one, a busy key needs more rounds.
 const PATCH_LOAD: usize = 16;
 /// Most rounds at a time.
 const ROUNDS_COUNT_MAX: usize = 256;
 /// Most bytes of values in several rounds of one tenant. Others wait behind them on links and in
-/// the WAL. Guess: a few milliseconds of both.
+/// the WAL. Guess: a few milliseconds of both. More would delay other tenants; less would make a
+/// tenant's writes of large values run one by one.
 const VALUES_BYTES_MAX: usize = 512 << 10;
 /// Bytes that a round hashes and parses before it takes no further request. Guess: a few
-/// milliseconds.
+/// milliseconds of work. More would hold up the event loop; less would take more rounds, each with
+/// the whole value.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// Memory of a key that waits for its permit, in bytes: its queue, and the longest names.
 const QUEUE_BYTES: usize = 2 << 10;

@@ -1,86 +1,78 @@
-//! Leads the requests of one key through the phases of a Paxos round.
+//! A round of CASPaxos: how the proposer decides the next state of one key.
 //!
-//! Shape: a round with writes is `Peek`, `Prepare`, `Accept`, or only `Accept` if this proposer
-//! still has the key's epoch. A round of reads is `Read`. If that finds no majority for one state,
-//! or a lease or lifetime that has ended, it goes on with `Prepare`. A failed round backs off, and
-//! begins again; `queue` chooses its requests.
-//! Source: docs/design/conditional-writes.md#rounds.
-//! Invariant: an epoch is kept only after a majority has accepted a state in it, and only as long
-//! as the view stays.
+//! Each replica of the key is an *acceptor*. It stores a state with its *ballot* number, and the
+//! highest *epoch*, a range of ballots, that it has promised. A round has two phases, and each
+//! needs a majority:
+//!
+//! 1. **Prepare.** The proposer chooses an epoch above all that it has seen. An acceptor that has
+//!    promised only lower ones promises this one, and returns its state.
+//! 2. **Accept.** The proposer applies the waiting writes to the returned state with the highest
+//!    ballot, and sends the result, with a ballot of its epoch. An acceptor stores it, unless it
+//!    has since promised a higher epoch or stored a higher ballot.
+//!
+//! This is safe because any two majorities share an acceptor. Suppose that n1 has a state accepted
+//! by a majority, while n2 prepares a higher epoch. The shared acceptor has either accepted first,
+//! and then shows n2 that state. Or it has promised first, and then n1 could not have got its vote.
+//! So every decided state builds on the one decided before it.
+//!
+//! ```text
+//!  writes ---> Peek ---> Prepare ---> Accept ---> respond, and keep the epoch
+//!     |                     ^            ^
+//!     +---------------------|------------+  this proposer has kept the epoch
+//!                           |
+//!  only reads ---> Read ----+  the replicas disagree, or a value has expired
+//!                    |
+//!                    +---> respond
+//!
+//!  any phase ---> refused, or no majority in time ---> random backoff ---> a new round
+//! ```
+//!
+//! This file has the plain round. `polling` sends the requests of a phase and handles failures, and
+//! `disk_space` has what happens when space is short.
+//!
+//! # Where Shoal differs from the paper (Rystsov 2018, §2.2)
+//!
+//! - A round applies a whole batch of requests. Each write takes one ballot as its version, which
+//!   is why a promise covers a range of them.
+//! - Ballots contain no proposer id. An acceptor promises each epoch only once, so at most one
+//!   proposer gets a majority for it.
+//! - `Peek` first reads one replica, to learn which epoch is free. A guess would mostly be refused.
+//! - A promise stays good after the round, so the same proposer's next round is a single `Accept`
+//!   (`kept_epoch`). The paper has this as its one-round-trip optimization.
+//! - In the paper a read is a full round. Here it writes nothing if a majority agrees (`reads`).
+//! - During rebalancing, a phase needs a majority under each active layout (`super::poll`).
+//!
+//! See also docs/design/conditional-writes.md#rounds.
 
-use std::time::Duration;
+mod disk_space;
+mod kept_epoch;
+mod polling;
+mod reads;
 
-use rand_core::Rng;
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::{Ballot, Epoch, VoteRequest};
-use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{NodeId, Tenant, ViewId};
-use shoal_protocol::object::{StoredResult, Versioned};
-use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::conditional::{Ballot, Epoch};
+use shoal_protocol::id::Tenant;
+use shoal_protocol::object::Versioned;
 use shoal_protocol::time::Instant;
-use shoal_protocol::transaction::intent_patience;
 use shoal_storage::invariants::Violation;
 use shoal_storage::{LockLease, RowKey};
 
-use super::batch::set_blocked_aside;
-use super::fair_cache::{ENTRY_BYTES, FairCache};
-use super::in_flight::VoterShare;
+use self::kept_epoch::{EPOCHS_BYTES_MAX, KeptEpoch};
+use super::fair_cache::FairCache;
 use super::lease_ages::LeaseAges;
 use super::lease_timers::LeaseTimers;
-use super::ledger::expiry::has_expired;
 use super::ledger::{Draft, records_bytes};
 use super::poll::{Poll, RoundPhase};
-use super::queue::{BATCH_COUNT_MAX, KeyQueue, Waiter};
-use super::{Moment, OutgoingVoteRequest, Proposer, ProposerEffect, detached};
-use crate::quorum::{PendingHandoff, VIEW_RETRY};
-use crate::rules::Rule;
-
-/// What the proposer keeps of keys between their rounds.
-#[derive(Debug)]
-pub(super) struct Remembered {
-    /// The last state that this proposer has written, in an epoch that it may still have.
-    epochs: FairCache<Place, KeptEpoch>,
-    leases: LeaseAges,
-    pub(super) timers: LeaseTimers,
-}
-
-#[derive(Debug)]
-struct KeptEpoch {
-    view: ViewId,
-    state: Versioned,
-    /// When the majority was asked to accept the state.
-    proposed_at: Instant,
-}
-
-impl Remembered {
-    pub(super) fn new() -> Self {
-        Self {
-            epochs: FairCache::new(EPOCHS_BYTES_MAX),
-            leases: LeaseAges::new(),
-            timers: LeaseTimers::default(),
-        }
-    }
-
-    fn has_lease_ended<T>(&mut self, now: Instant, queue: &KeyQueue<T>, state: &Versioned) -> bool {
-        let requesters = queue.batch.iter().map(|waiter| waiter.tenant);
-        let is_over =
-            |lease| self.timers.has_ended(now, &RowKey::new(queue.partition, &queue.place), lease);
-        self.leases.has_ended(now, &queue.place, state, requesters)
-            || LockLease::of(state).is_some_and(is_over)
-    }
-
-    pub(super) fn check_invariants(&self) -> Result<(), Violation> {
-        self.epochs.check_invariants()?;
-        self.timers.check_invariants()?;
-        self.leases.check_invariants()
-    }
-}
+use super::queue::KeyQueue;
+use super::{Proposer, ProposerContext, ProposerEffect};
+use crate::quorum::PendingHandoff;
 
 impl<T> Proposer<T> {
-    /// Begins a round, because the queue has got its permit in the queue of a tenant.
+    /// Begins a round for the requests that wait for a key. The round counts against the share of
+    /// `tenant`.
     pub(super) fn begin_round(
         &mut self,
-        at: &mut Moment<'_, T>,
+        cx: &mut ProposerContext<'_, T>,
         queue: &mut KeyQueue<T>,
         tenant: Tenant,
     ) {
@@ -90,391 +82,211 @@ impl<T> Proposer<T> {
         queue.begin_batch();
 
         if queue.batch.is_empty() {
+            // The requests have timed out while the key waited for its permit.
             queue.release_permit(&mut self.shares);
         } else if !queue.has_writes() {
-            self.begin_poll(at, queue, RoundPhase::Read, Versioned::default());
-        } else if let Some(kept) = self.remembered.epochs.remove(&queue.place)
-            // Under a new horizon, the delete that has followed the kept state may be purged.
-            && (kept.view == at.cluster.view || Rule::CachesEndWithTheHorizon.is_broken())
-        {
-            let ballot = kept.state.ballot;
-            if ballot.epoch() >= Epoch::floor(at.cluster.calendar.today) && has_ballots_left(ballot)
-            {
-                self.continue_epoch(at, queue, kept);
-            } else {
-                self.prepare(at, queue, kept.state);
-            }
+            self.begin_read(cx, queue);
+        } else if let Some(kept) = self.take_kept_epoch(cx, &queue.place) {
+            self.continue_epoch(cx, queue, kept);
         } else {
-            self.begin_poll(at, queue, RoundPhase::Peek, Versioned::default());
+            self.begin_poll(cx, queue, RoundPhase::Peek, Versioned::default());
         }
     }
 
-    /// Counts a replica's response in the poll of a queue.
-    pub(super) fn count(
+    /// Takes a round to its next phase, after the present one has got the votes that it needs.
+    fn on_phase_won(
         &mut self,
-        at: &mut Moment<'_, T>,
+        cx: &mut ProposerContext<'_, T>,
         queue: &mut KeyQueue<T>,
-        from: NodeId,
-        response: PeerResponse,
+        poll: Poll,
     ) {
-        let Some(poll) = &mut queue.poll else { return };
-        poll.waiting.remove(&from);
-        if poll.view != at.cluster.view && !Rule::PollsHaveOneHorizon.is_broken() {
-            return self.retry(at, queue, VIEW_RETRY);
-        }
-
-        if let PeerResponse::Voted(voted) = response {
-            queue.promised = queue.promised.max(voted.vote.standing.promised);
-            // A competing proposer has a later epoch. The remaining replicas may never respond.
-            if !voted.vote.is_granted {
-                tracing::debug!(node = %from, partition = ?queue.partition, epoch = queue.promised.0, "Paxos conflict");
-                return self.retry(at, queue, Duration::ZERO);
+        match poll.phase {
+            RoundPhase::Peek => self.on_peeked(cx, queue, poll.newest),
+            RoundPhase::Prepare(epoch) => {
+                // A majority has promised. So `poll.newest` contains every decided write, and no
+                // lower epoch can decide another one.
+                let draft = self.draft(cx, queue, epoch.start(), poll.newest);
+                self.propose(cx, queue, draft);
             }
-            poll.count(from, *voted);
-        } else if response == PeerResponse::Refused(Refusal::UnknownView) {
-            at.out.push(ProposerEffect::ExchangeMetadata { with: from });
-        } else if let PeerResponse::Refused(Refusal::Request(
-            gone @ RequestError::KeyspaceGone { .. },
-        )) = response
-        {
-            return self.fail(at, queue, &gone);
-        } else {
-            poll.is_full |= response == PeerResponse::Refused(Refusal::Full);
+            RoundPhase::Accept => self.on_accepted(cx, queue, poll),
+            RoundPhase::Read => self.on_read(cx, queue, poll.newest),
         }
-        self.advance(at, queue);
     }
 
-    /// Ends a backoff, asks further replicas, or gives up a poll that takes too long.
-    pub(super) fn wake(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
-        let now = at.cluster.now.instant;
-        queue.paused_until.take_if(|until| *until <= now);
-
-        let Some(poll) = queue.poll.as_mut().filter(|poll| poll.wake <= now) else { return };
-        let patience = poll_patience(queue.failures_count);
-        // The time to hedge is no time limit: the vote of a far or slow replica can always come
-        // after it.
-        if poll.untried.is_empty() && poll.lasted(now) >= patience {
-            return self.retry(at, queue, Duration::ZERO);
-        }
-        poll.wake = now + patience;
-        self.send_request(at, queue, true);
-    }
-
-    fn begin_poll(
+    /// Goes on to `Prepare`, after one replica has shown its state.
+    fn on_peeked(
         &mut self,
-        at: &mut Moment<'_, T>,
+        cx: &mut ProposerContext<'_, T>,
         queue: &mut KeyQueue<T>,
-        phase: RoundPhase,
         newest: Versioned,
     ) {
-        let mut poll = Poll::new(at.cluster, queue.partition, phase, newest);
-        let (replied, needed) = poll.reach_at_best();
-        if replied < needed {
-            return self.fail(
-                at,
-                queue,
-                &RequestError::Unavailable { replied, needed, region: None },
-            );
-        }
-
-        let sends_to_all = matches!(phase, RoundPhase::Prepare(_) | RoundPhase::Accept);
-        poll.wake = poll.began
-            + if sends_to_all {
-                poll_patience(queue.failures_count)
-            } else {
-                HEDGE_AFTER + at.cluster.farthest(queue.partition).round_trip()
-            };
-        queue.poll = Some(poll);
-        self.advance(at, queue);
-    }
-
-    /// Goes on to the next phase if the poll is decided. Otherwise it asks the replicas that are
-    /// needed.
-    fn advance(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
-        let cluster = at.cluster;
-        if let Some(poll) = queue.poll.take_if(|poll| poll.is_won(cluster)) {
-            return self.won(at, queue, poll.with_floor(cluster.calendar.horizon));
-        }
-
-        self.send_request(at, queue, false);
-        let Some(poll) = queue.poll.as_ref().filter(|poll| poll.is_lost(cluster)) else { return };
-        let (replied, needed) = poll.reach(cluster);
-        if poll.phase == RoundPhase::Read && replied >= needed {
-            let newest = poll.newest.clone();
-            self.prepare(at, queue, newest);
-        } else if poll.is_full {
-            self.fail_for_space(at, queue);
-        } else {
-            self.retry(at, queue, VIEW_RETRY);
-        }
-    }
-
-    fn won(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, poll: Poll) {
-        let now = at.cluster.now.instant;
-        let tenant = queue.payer();
-        match poll.phase {
-            RoundPhase::Peek => self.peeked(at, queue, poll.newest),
-            RoundPhase::Read if self.remembered.has_lease_ended(now, queue, &poll.newest) => {
-                self.prepare(at, queue, poll.newest);
-            }
-            RoundPhase::Read if has_expired(&poll.newest, self.expiry_clock) => {
-                if Rule::ExpiryIsAWrite.is_broken() {
-                    return self.finish(at, queue, &Versioned { value: None, ..poll.newest });
-                }
-                self.prepare(at, queue, poll.newest);
-            }
-            RoundPhase::Read => {
-                self.shares.note_value(tenant, value_bytes(&poll.newest));
-                self.finish(at, queue, &poll.newest);
-            }
-            RoundPhase::Prepare(epoch) => {
-                let draft = self.draft(at, queue, epoch.start(), poll.newest);
-                self.propose(at, queue, draft);
-            }
-            RoundPhase::Accept => {
-                self.note_pending_handoffs(at, queue, &poll);
-                self.finish(at, queue, &poll.newest);
-                let kept =
-                    KeptEpoch { view: poll.view, state: poll.newest, proposed_at: poll.began };
-                self.keep_epoch(tenant, &queue.place, kept);
-            }
-        }
-    }
-
-    /// Asks for an epoch. A promise for a new key creates its row, so the writes that must take no
-    /// space end here.
-    fn peeked(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
         if newest.ballot == Ballot(0) {
-            for waiter in std::mem::take(&mut queue.batch) {
-                let mut refusal = waiter.lack_of_space(at.cluster, &queue.place);
-                if refusal.is_none() && waiter.write.is_some() {
-                    refusal = at
-                        .cluster
-                        .quotas
-                        .throttle_new_row(at.cluster.now.instant, &queue.place, 0)
-                        .err();
-                }
-                match refusal {
-                    Some(error) => self.give_up(at, waiter, error),
-                    None => queue.batch.push(waiter),
-                }
-            }
+            self.refuse_writes_without_space_for_row(cx, queue);
         }
-        // If the values are larger than expected, the key waits for another permit.
-        let may_go_on = self.shares.note_value(queue.payer(), value_bytes(&newest));
-        if queue.has_writes() && may_go_on {
-            self.prepare(at, queue, newest)
+
+        // Only now is the size of the value known. If the tenant has too many large values in
+        // flight, the key waits for another permit.
+        let is_within_share = self.shares.note_value(queue.payer(), value_bytes(&newest));
+        if queue.has_writes() && is_within_share {
+            self.prepare(cx, queue, newest);
         } else {
-            queue.release_permit(&mut self.shares)
+            queue.release_permit(&mut self.shares);
         }
     }
 
-    fn prepare(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
+    /// Phase 1: asks the acceptors to promise a new epoch. `newest` is the latest state known so
+    /// far; acceptors send theirs only if it is newer.
+    fn prepare(
+        &mut self,
+        cx: &mut ProposerContext<'_, T>,
+        queue: &mut KeyQueue<T>,
+        newest: Versioned,
+    ) {
         self.metrics.prepares += 1;
-        self.remembered.epochs.remove(&queue.place);
+        self.caches.epochs.remove(&queue.place);
+
+        let calendar = cx.cluster.calendar;
         let free = match queue.promised.max(newest.ballot.epoch()) {
-            Epoch(0) => Epoch::first(at.cluster.calendar.time_at(at.cluster.now.wall)),
+            // The first epoch of a key comes from the clock, so that its versions do not repeat if
+            // the keyspace is restored from a backup.
+            Epoch(0) => Epoch::first(calendar.time_at(cx.cluster.now.wall)),
             latest => latest.next(),
         };
-        queue.promised = free.max(Epoch::floor(at.cluster.calendar.today));
-        self.begin_poll(at, queue, RoundPhase::Prepare(queue.promised), newest);
+        // Acceptors stop granting the epochs of past days, so that deleted keys can be purged.
+        queue.promised = free.max(Epoch::floor(calendar.today));
+        self.begin_poll(cx, queue, RoundPhase::Prepare(queue.promised), newest);
     }
 
-    /// Runs a round in the epoch that this proposer has kept, unless it would change nothing.
-    fn continue_epoch(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, kept: KeptEpoch) {
-        let KeptEpoch { view, state, proposed_at } = kept;
-        let draft = self.draft(at, queue, state.ballot, state);
-
-        // Another proposer may have resolved the intent, and only a round would show that. So the
-        // kept state blocks writes only while its transaction is not overdue.
-        let patience = intent_patience(at.cluster.farthest(queue.partition));
-        let is_recent = at.cluster.now.instant.since(proposed_at) < patience;
-        if !(is_recent && queue.has_only_blocked_writes()) {
-            return self.propose(at, queue, draft);
-        }
-
-        let kept = KeptEpoch { view, state: draft.into_unchanged(), proposed_at };
-        self.keep_epoch(queue.payer(), &queue.place, kept);
-        set_blocked_aside(at, queue);
-        if queue.batch.is_empty() {
-            queue.release_permit(&mut self.shares);
-        } else {
-            self.begin_poll(at, queue, RoundPhase::Read, Versioned::default());
-        }
-    }
-
-    /// Applies the batch to `state`, with ballots after `after`.
+    /// Computes the next state: applies the batch to `state`, with ballots after `after`. The
+    /// outcomes stay with the requests until that state is accepted.
     fn draft(
         &mut self,
-        at: &mut Moment<'_, T>,
+        cx: &mut ProposerContext<'_, T>,
         queue: &mut KeyQueue<T>,
         after: Ballot,
         state: Versioned,
     ) -> Draft {
-        let now = at.cluster.now;
-        let has_lease_ended = self.remembered.has_lease_ended(now.instant, queue, &state);
+        let now = cx.cluster.now;
+        let has_lease_ended = self.caches.has_lease_ended(now.instant, queue, &state);
         queue.value_bytes = value_bytes(&state);
         let mut draft = Draft::new(state, after, now.wall, self.limits);
+
+        // A lock or value whose time is up is deleted first, so that no request sees it.
         if has_lease_ended {
             draft.end_lease();
         }
-        let ttl_s =
-            at.cluster.keyspaces.get(&queue.place.keyspace).and_then(|info| info.spec.ttl_s);
-        draft.begin_expiry(self.expiry_clock, ttl_s);
+        let keyspace = cx.cluster.keyspaces.get(&queue.place.keyspace);
+        draft.begin_expiry(self.expiry_clock, keyspace.and_then(|info| info.spec.ttl_s));
 
         // Requests that have come meanwhile need not wait for another round.
         queue.fill_batch();
-        self.apply_batch(at, queue, &mut draft);
-
+        self.apply_batch(cx, queue, &mut draft);
         draft
     }
 
-    /// Asks the replicas to accept the result of a draft.
-    fn propose(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, draft: Draft) {
+    /// Phase 2: asks the acceptors to store the result of a draft.
+    fn propose(&mut self, cx: &mut ProposerContext<'_, T>, queue: &mut KeyQueue<T>, draft: Draft) {
         let state = draft.finish();
         self.shares.note_value(queue.payer(), value_bytes(&state));
-        // The age of a lease begins here.
-        self.remembered.has_lease_ended(at.cluster.now.instant, queue, &state);
-        self.begin_poll(at, queue, RoundPhase::Accept, state);
+        // Called for its side effect: if the state has a new lease, its age counts from now.
+        self.caches.has_lease_ended(cx.cluster.now.instant, queue, &state);
+        self.begin_poll(cx, queue, RoundPhase::Accept, state);
     }
 
-    fn send_request(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, is_hedge: bool) {
-        let KeyQueue { poll: Some(poll), place, partition, sponsor, .. } = queue else { return };
-        let tenant = *sponsor;
+    /// Ends a round whose state a majority has accepted. That state is now decided.
+    fn on_accepted(
+        &mut self,
+        cx: &mut ProposerContext<'_, T>,
+        queue: &mut KeyQueue<T>,
+        poll: Poll,
+    ) {
+        // `finish` returns the permit, which names the payer.
+        let payer = queue.payer();
+        self.note_pending_handoffs(cx, queue, &poll);
+        self.finish(cx, queue, &poll.newest);
 
-        let mut request = None;
-        while let Some(to) = poll.next_replica(at.cluster, is_hedge) {
-            let request: &VoteRequest = request.get_or_insert_with(|| match poll.phase {
-                RoundPhase::Peek | RoundPhase::Read => {
-                    VoteRequest::Read { have: poll.newest.ballot }
-                }
-                RoundPhase::Prepare(epoch) => {
-                    VoteRequest::Prepare { epoch, have: poll.newest.ballot }
-                }
-                RoundPhase::Accept => VoteRequest::Accept { object: poll.newest.object().encode() },
-            });
-            let request = ReplicaRequest::Vote { place: place.clone(), request: request.clone() };
-
-            let bytes = request.written_bytes().unwrap_or(0);
-            let voter = VoterShare { to, tenant };
-            if let Some((request_id, deadline)) =
-                self.votes.begin(at.cluster.now.instant, voter, place, bytes)
-            {
-                poll.waiting.insert(to, request_id);
-                at.out.push(ProposerEffect::Request(OutgoingVoteRequest {
-                    to,
-                    request_id,
-                    deadline,
-                    partition: *partition,
-                    tenant,
-                    request,
-                }));
-            }
-        }
+        let kept = KeptEpoch { view: poll.view, state: poll.newest, proposed_at: poll.began };
+        self.keep_epoch(payer, &queue.place, kept);
     }
 
-    /// Ends a round that has decided `state`.
-    fn finish(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, state: &Versioned) {
-        self.respond_to_batch(at, queue, state);
+    /// Responds to the requests of a round that has decided `state`, and frees the key for the next
+    /// round.
+    fn finish(
+        &mut self,
+        cx: &mut ProposerContext<'_, T>,
+        queue: &mut KeyQueue<T>,
+        state: &Versioned,
+    ) {
+        self.respond_to_batch(cx, queue, state);
 
-        self.remembered.timers.decided(
-            at.cluster,
-            RowKey::new(queue.partition, &queue.place),
-            LockLease::of(state),
-        );
+        let key = RowKey::new(queue.partition, &queue.place);
+        self.caches.timers.decided(cx.cluster, key, LockLease::of(state));
         self.metrics.rounds += 1;
-        queue.failures_count = 0;
-        queue.failed_sponsor = None;
+        queue.retries.failures_count = 0;
+        queue.retries.failed_sponsor = None;
         queue.release_permit(&mut self.shares);
     }
 
-    fn keep_epoch(&mut self, owner: Tenant, place: &Place, mut kept: KeptEpoch) {
-        let state = &mut kept.state;
-        // Values can be parts of a large message, which the cache must not keep.
-        let pending =
-            state.ledger.intent.as_mut().and_then(|intent| intent.write.as_mut()?.value.as_mut());
-        for value in state.value.iter_mut().chain(pending) {
-            value.bytes = value.bytes.to_vec().into();
-        }
-
-        let bytes = ENTRY_BYTES
-            + size_of::<Versioned>()
-            + place.collection.len()
-            + place.key.len()
-            + value_bytes(state)
-            + RECORD_OVERHEAD * records_bytes(&state.ledger)
-            + state.ledger.stored_results.capacity() * size_of::<StoredResult>();
-        self.remembered.epochs.insert(owner, detached(place), kept, bytes);
-    }
-
-    /// Notes for handoff the replicas that do not accept the state.
-    fn note_pending_handoffs(&mut self, at: &mut Moment<'_, T>, queue: &KeyQueue<T>, poll: &Poll) {
-        let cluster = at.cluster;
+    /// Arranges hinted handoff to the replicas outside the majority, from one that has accepted the
+    /// state.
+    fn note_pending_handoffs(
+        &mut self,
+        cx: &mut ProposerContext<'_, T>,
+        queue: &KeyQueue<T>,
+        poll: &Poll,
+    ) {
+        let cluster = cx.cluster;
         let partition = queue.partition;
         let owners =
             || cluster.rings.each_owner(partition).map(|node| (node, poll.lsn_at(cluster, node)));
         let Some((by, lsn)) = owners().find(|(_, lsn)| lsn.is_some()) else { return };
 
         for (target, _) in owners().filter(|(_, lsn)| lsn.is_none()) {
-            let handoff = self.votes.keep(
-                poll.waiting.get(&target).copied(),
-                PendingHandoff { target, partition, by, lsn },
-            );
-            at.out.extend(handoff.map(ProposerEffect::PendingHandoff));
-        }
-    }
-
-    /// Lets the round begin again after a random backoff, so that one of two competing proposers
-    /// gets through.
-    fn retry(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, pause_min: Duration) {
-        let now = at.cluster.now.instant;
-        let Some(poll) = queue.poll.take() else { return };
-        // The other proposer needs two round trips.
-        let pause_max = PAUSE_MAX + 2 * at.cluster.farthest(queue.partition).round_trip();
-        let usual =
-            (poll.lasted(now).max(PAUSE_MIN) * (1 << queue.failures_count.min(7))).min(pause_max);
-        let share = u32::try_from(self.rng.next_u64() % 100).unwrap_or(0);
-
-        self.metrics.retries += 1;
-        queue.failures_count += 1;
-        tracing::debug!(
-            partition = ?queue.partition, phase = ?poll.phase, failures = queue.failures_count,
-            "retrying a Paxos round"
-        );
-        queue.failed_sponsor = Some(queue.sponsor);
-        queue.reach = poll.reach(at.cluster);
-        queue.paused_until = Some(now + pause_min.max(usual * (50 + share) / 100));
-        queue.release_permit(&mut self.shares);
-    }
-
-    /// Ends the writes of the sponsor, because replicas may have refused only that tenant. Without
-    /// writes, ends the batch.
-    fn fail_for_space(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
-        let writer = queue.writer();
-        // Replicas accept the end of a transaction, unless other writes come with it.
-        let is_other = |waiter: &Waiter<T>| waiter.write.is_some() && !waiter.ends_transaction();
-        let is_mixed =
-            queue.batch.iter().any(Waiter::ends_transaction) && queue.batch.iter().any(is_other);
-        let is_refused = |waiter: &mut Waiter<T>| {
-            if is_mixed {
-                is_other(waiter)
-            } else {
-                writer.is_none_or(|of| waiter.tenant == of && waiter.write.is_some())
+            // Usually the replica's vote is just a little late. The handoff then waits for it, and
+            // is dropped if the replica accepts.
+            let request_id = poll.waiting.get(&target).copied();
+            let handoff = PendingHandoff { target, partition, by, lsn };
+            if let Some(handoff) = self.votes.keep(request_id, handoff) {
+                cx.out.push(ProposerEffect::PendingHandoff(handoff));
             }
-        };
-        for waiter in queue.batch.extract_if(.., is_refused) {
-            self.give_up(at, waiter, RequestError::DiskFull);
         }
-        queue.failed_sponsor = writer;
-        queue.release_permit(&mut self.shares);
+    }
+}
+
+/// What the proposer remembers of keys between their rounds. Losing any of it only costs time.
+#[derive(Debug)]
+pub(super) struct KeyCaches {
+    /// The last state that this proposer has written, in an epoch that it may still have.
+    epochs: FairCache<Place, KeptEpoch>,
+    leases: LeaseAges,
+    pub(super) timers: LeaseTimers,
+}
+
+impl KeyCaches {
+    pub(super) fn new() -> Self {
+        Self {
+            epochs: FairCache::new(EPOCHS_BYTES_MAX),
+            leases: LeaseAges::new(),
+            timers: LeaseTimers::default(),
+        }
     }
 
-    /// Ends the batch without outcomes.
-    fn fail(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, why: &RequestError) {
-        for waiter in std::mem::take(&mut queue.batch) {
-            self.give_up(at, waiter, why.clone());
+    /// Returns whether `state` is a lock whose lease has run out. Starts to measure the age of a
+    /// lease that is new to this proposer.
+    fn has_lease_ended<T>(&mut self, now: Instant, queue: &KeyQueue<T>, state: &Versioned) -> bool {
+        let requesters = queue.batch.iter().map(|waiter| waiter.tenant);
+        if self.leases.has_ended(now, &queue.place, state, requesters) {
+            return true;
         }
-        queue.release_permit(&mut self.shares);
+        LockLease::of(state).is_some_and(|lease| {
+            self.timers.has_ended(now, &RowKey::new(queue.partition, &queue.place), lease)
+        })
+    }
+
+    pub(super) fn check_invariants(&self) -> Result<(), Violation> {
+        self.epochs.check_invariants()?;
+        self.timers.check_invariants()?;
+        self.leases.check_invariants()
     }
 }
 
@@ -482,26 +294,3 @@ impl<T> Proposer<T> {
 fn value_bytes(state: &Versioned) -> usize {
     state.values_bytes() + records_bytes(&state.ledger)
 }
-
-/// Returns whether the epoch of `ballot` has ballots left for a whole batch, the end of a lease and
-/// an expiry. A step can take two: one for a value that it lets expire, and one for its intent.
-const fn has_ballots_left(ballot: Ballot) -> bool {
-    ballot.0 % Ballot::PER_EPOCH + 2 * BATCH_COUNT_MAX as u64 + 3 < Ballot::PER_EPOCH
-}
-
-/// Returns how long a poll waits for its votes. The time grows, so that slow disks and links get
-/// through in the end.
-fn poll_patience(failures_count: u32) -> Duration {
-    Duration::from_millis(500 << failures_count.min(3))
-}
-
-/// How long a read waits for the nearest replicas before it asks the others. Guess: a slow sync.
-const HEDGE_AFTER: Duration = Duration::from_millis(20);
-/// Bounds of the mean backoff after a failed round. It begins with the duration of the failed poll,
-/// and doubles with each failure.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// Further bytes of memory for each encoded byte of a record.
-const RECORD_OVERHEAD: usize = 4;
-/// Memory for the states of keys whose epoch is kept: 20,000 keys with values of 256 bytes.
-const EPOCHS_BYTES_MAX: usize = 16 << 20;

@@ -1,4 +1,7 @@
-//! Turns: the queue in which transactions on busy keys wait before they begin.
+//! Turns: the queue in which transactions on busy keys wait before they begin. Transactions that
+//! compete for the same keys abort each other, and waste their rounds. With a *turn* on all its
+//! keys, a transaction usually runs alone. Transactions that only read (*readers*) get a limited
+//! part of a key's time, so that they cannot starve writers.
 //!
 //! Shape: one proposer has the turns of a keyspace. A turn gets all its keys at once, so waiting
 //! turns cannot deadlock. A later turn may overtake those that must wait, except the oldest, so
@@ -191,7 +194,8 @@ impl<R> Turns<R> {
 
         let is_taken = |key: &u64| self.taken.contains(key) || reserved.for_oldest.contains(key);
         let Some(position) = demand.keys.iter().position(is_taken) else { return true };
-        // This key is likely to be taken at the next look, too, which then needs no other.
+        // Move this key to the front. It is likely to be taken at the next check, too, which then
+        // ends at once.
         demand.keys.swap(0, position);
         reserve_once(&mut reserved.for_oldest, &demand.keys);
         false
@@ -204,7 +208,8 @@ impl<R> Turns<R> {
         }
         self.taken.extend(&demand.keys);
         if demand.is_reader {
-            // This stands if the reader dies, and its intents hold the keys until they are overdue.
+            // Assume the longest turn, in case the reader dies and its intents hold the keys until
+            // they are overdue. `end` corrects the cooldown.
             self.close_to_readers(now, &demand.keys, now + TURN_LAPSE * READER_SHARE_DIVISOR);
         }
         self.wake_at(now + TURN_LAPSE);
@@ -240,7 +245,7 @@ impl<R> Turns<R> {
     }
 }
 
-/// The keys that later turns must leave to earlier ones, during one look at the queue.
+/// The keys that later turns must leave to earlier ones, during one pass over the queue.
 #[derive(Default)]
 struct Reservations {
     /// Those of the oldest turn that waits for other turns.
@@ -256,7 +261,7 @@ fn reserve_once(reserved: &mut BTreeSet<u64>, keys: &[u64]) {
     }
 }
 
-/// Readers together hold a key for one part in so many of the time.
+/// Readers together may hold a key for at most the time divided by this.
 const READER_SHARE_DIVISOR: u32 = 10;
 /// Most turns. Each change looks at all of them, which takes about a tenth of a millisecond.
 const TURNS_COUNT_MAX: usize = 4_096;

@@ -1,5 +1,7 @@
-//! The steps of a transaction on each of its keys: `Prepare` stores an intent, and `Resolve`
-//! applies or drops it.
+//! The steps of a transaction on each of its keys. `Prepare` checks the action and stores an
+//! *intent*: the write that is to be made, which also locks the key. `Resolve` applies or drops it.
+//! One key, the *anchor*, also keeps the transaction's record (`records`), and `Begin` creates that
+//! record and prepares the anchor in one step.
 //!
 //! Source: docs/design/transactions.md#steps.
 //! Invariant: while a key has an intent, only its `Resolve` changes the value, version or fencing
@@ -59,14 +61,16 @@ impl Draft {
                 };
 
                 match self.record(idempotency_key) {
-                    // This step is applied twice.
+                    // A repetition of this step. It gets the same attempt again.
                     Some(&RecordState::Pending { attempt, coordinator: of, .. })
                         if of == coordinator =>
                     {
                         let action = Box::new(self.prepare(attempt, &action)?);
                         return Ok(StepResult::Begun { attempt, action });
                     }
+                    // The sender has waited long enough for this attempt, and replaces it.
                     Some(RecordState::Pending { attempt, .. }) if Some(*attempt) == overdue => {}
+                    // Another coordinator is at work, or the transaction is decided.
                     Some(record) => return Ok(StepResult::Record(Some(record.clone()))),
                     None => self.check_room_for_record()?,
                 }
@@ -156,6 +160,7 @@ impl Draft {
             IntentName { anchor: detached(anchor), idempotency_key, attempt, arrived, version };
         if let Some(intent) = &self.state.ledger.intent {
             let held = &intent.name;
+            // A repetition finds its own intent.
             if held.attempt == name.attempt
                 && held.idempotency_key == name.idempotency_key
                 && held.anchor == name.anchor
@@ -217,6 +222,7 @@ impl Draft {
         StepResult::Prepared { intent: intent.name.version, result, is_busy: false }
     }
 
+    /// Removes the intent with this version, and makes its write if the transaction `commits`.
     fn resolve(&mut self, version: Version, commits: bool) {
         let held = &mut self.state.ledger.intent;
         let taken = held.take_if(|intent| {
@@ -230,7 +236,8 @@ impl Draft {
             self.state.ledger.fence = write.fence;
             self.state.ledger.version = name.version;
         }
-        // The next request of the batch may bring another intent.
+        // A value cannot expire under an intent. Check now, before the next request of the batch
+        // brings another one.
         self.expire();
     }
 }

@@ -1,4 +1,7 @@
-//! The steps of a transaction on its record, and the limits of the records of one key.
+//! The steps of a transaction on its *record*, the state in one of its keys that decides whether it
+//! has committed. A record is *open* while it is `Pending` or `Committed`: intents may still depend
+//! on it. It is *closed* once it is `Finished` or `Refused`, and then only answers repetitions,
+//! like a stored result.
 //!
 //! Source: docs/design/transactions.md#steps. Units: bytes are estimates of the encoded size.
 //! Invariants: an open record is never dropped. A transaction without a record whose stamp is above
@@ -166,6 +169,8 @@ impl Draft {
             && (key.stamp > self.stamp_in(CLOCK_AHEAD_MS_MAX)
                 || newest_first().take_while(is_ahead).count() >= ahead_count_max);
 
+        // Without a record, the transaction may still have had an outcome: its record may have been
+        // dropped, or replaced by a later one of its slot.
         let is_replaced = records
             .iter()
             .any(|later| !later.state.is_open() && follows(later.idempotency_key, key));
