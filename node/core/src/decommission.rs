@@ -9,9 +9,12 @@
 //! (`receivers`). When no hint is left, and the partitions of a node that has left were compared
 //! with their owners, gossip spreads that it may be stopped (`Presence::Parted`).
 //!
-//! `returning` puts off anti-entropy with a peer that has come back.
+//! `returning` handles the opposite case: it delays anti-entropy with a peer that has come back,
+//! until hinted handoff is done.
 //! Source: docs/design/membership.md#drain-and-decommission.
-//! Invariants: a restart ends a drain; nothing here changes which nodes hold a partition.
+//! Invariants: a node may be stopped only when it keeps nothing for others, because a hint can be
+//! the only copy of an acknowledged write. A restart ends a drain. Nothing here changes which nodes
+//! hold a partition.
 
 mod receivers;
 mod returning;

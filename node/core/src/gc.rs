@@ -1,19 +1,36 @@
-//! Tombstone garbage collection (tombstone GC): decides when this node's store may purge the
-//! actors that have ended, and with them their tombstones.
+//! Tombstone garbage collection (GC): decides when this node's store may forget what was deleted.
 //!
-//! Shape: a *check* runs when the cluster metadata has changed, and at regular times. It takes
-//! every step that is possible:
+//! A key lives on n1, n2 and n3, and is deleted while n3 is down. n1 and n2 keep a *tombstone*. If
+//! they dropped it too early, n3 would return with a value that looks like a write which they have
+//! missed, and repair would bring it back. So a tombstone may go only when every holder has it, and
+//! no old copy of the value can still arrive.
 //!
-//! - begin the next day (`days`);
-//! - *close* the day before: all writes of the actors that ended with it are on their holders
-//!   (`closing`);
-//! - *settle* that day: run anti-entropy on every partition with its other holders (`settling`);
-//! - move the *horizon* to a day that all members have settled in one *round* (`round`);
-//! - let the store purge, or have its files set aside if it has missed that round.
+//! Shoal proves that without a timeout. Every writer (*actor*) ends on a fixed day, after which
+//! replicas refuse its writes. For each day that is over, all members take these steps in a
+//! *round*:
 //!
-//! Source: docs/design/tombstone-gc.md.
-//! Invariants: clocks decide only when a step is taken, never whether it is safe. A store attests
-//! only what is durable.
+//! 1. *Close* the day: deliver all hints, and all rows of partitions that were given away. Its
+//!    writes are then on their holders (`closing`).
+//! 2. When all have closed it, *settle* the day: run anti-entropy on every partition with every
+//!    other holder. Each holder then has all of its writes (`settling`).
+//! 3. When all have settled it, the day becomes the *horizon* (`round`). Each store then *purges*
+//!    the actors that have ended by that day, and with them their tombstones.
+//!
+//! Members publish their progress in the cluster metadata (`Stability`). `TombstoneGc::check` runs
+//! when that has changed, and at regular times, and takes every step that is possible. `days` keeps
+//! the calendar. What is purged from an object is in `protocol/src/object/gc.rs`. See also
+//! docs/design/tombstone-gc.md.
+//!
+//! # Invariants
+//!
+//! - A clock decides only when a step is taken, never whether it is safe. A wrong clock must not
+//!   remove data.
+//! - The horizon waits for every member, and for every node that has left but not handed everything
+//!   over. Any of them may have the only copy of a write, or an old copy of a deleted value.
+//! - A store trusts only its own `record` of what it has settled. If its disk was restored from a
+//!   snapshot, the cluster metadata describes a later state. A store that has missed a round is
+//!   *outdated*: it stops serving, and its files are set aside.
+//! - A store publishes only progress that is durable.
 
 mod closing;
 mod days;
@@ -59,8 +76,7 @@ impl Default for GcConfig {
 pub(crate) struct TombstoneGc {
     config: GcConfig,
     record: Record,
-    /// The record as it was last passed to the store, and whether that write is durable.
-    written: (Record, bool),
+    written: WrittenRecord,
     days: Days,
     settling: Settling,
     closing: Closing,
@@ -72,27 +88,33 @@ pub(crate) struct TombstoneGc {
     next_at: Instant,
 }
 
+/// The record as it was last passed to the store.
+#[derive(Debug)]
+struct WrittenRecord {
+    record: Record,
+    is_durable: bool,
+}
+
 impl TombstoneGc {
-    /// Reads the record that the store has kept; `None` if it has none. `flushed` says how far
-    /// the rows go.
+    /// Reads the record that the store has kept; `None` if it has none. `flushed` is the lsn up to
+    /// which the rows files have all writes.
     pub(crate) fn open(
         config: GcConfig,
         stored: Option<&[u8]>,
         flushed: Lsn,
     ) -> Result<Self, RecordError> {
         let mut record = stored.map(Record::decode).transpose()?.unwrap_or_default();
-        let written = (record.clone(), true);
+        let written = WrittenRecord { record: record.clone(), is_durable: true };
         record.check_rows(flushed);
-        let (days, closing, settling, horizon, is_sweeping) = Default::default();
         Ok(Self {
             config,
             written,
             record,
-            days,
-            closing,
-            settling,
-            horizon,
-            is_sweeping,
+            days: Days::default(),
+            closing: Closing::default(),
+            settling: Settling::default(),
+            horizon: Day::default(),
+            is_sweeping: false,
             is_outdated: false,
             next_at: Instant(0),
         })
@@ -100,7 +122,7 @@ impl TombstoneGc {
 
     /// Handles one input, and appends the effects to `out` in order.
     pub(crate) fn handle(&mut self, view: &GcView<'_>, input: Input, out: &mut Vec<Effect>) {
-        let is_step = match input {
+        let needs_check = match input {
             Input::HorizonKnown => {
                 self.follow_horizon(view, out);
                 false
@@ -108,8 +130,9 @@ impl TombstoneGc {
             Input::Changed => true,
             Input::StoreReopened => {
                 // The failure may have lost the write of the record.
-                let (record, is_durable) = &self.written;
-                out.extend((!is_durable).then(|| Effect::Persist(record.encode())));
+                if !self.written.is_durable {
+                    out.push(Effect::Persist(self.written.record.encode()));
+                }
                 self.interrupt(out);
                 self.record.check_rows(view.own.flushed);
                 self.follow_horizon(view, out);
@@ -122,11 +145,11 @@ impl TombstoneGc {
                 true
             }
             Input::Persisted => {
-                self.written.1 = true;
+                self.written.is_durable = true;
                 true
             }
         };
-        if is_step {
+        if needs_check {
             self.check(view, out);
         }
     }
@@ -137,7 +160,7 @@ impl TombstoneGc {
     }
 
     /// Returns whether the store may contain values whose tombstones the other nodes have purged.
-    /// If so, no row may leave them.
+    /// If so, it must send no row to any other node.
     pub(crate) const fn is_outdated(&self) -> bool {
         self.is_outdated
     }
@@ -151,6 +174,8 @@ impl TombstoneGc {
         self.record.swept < self.horizon
     }
 
+    /// Adopts the cluster's horizon, and finds out whether this data directory has missed its
+    /// round.
     fn follow_horizon(&mut self, view: &GcView<'_>, out: &mut Vec<Effect>) {
         let horizon = view.stability().horizon.day;
         let unlisted = view.rings.map(|rings| view.revision().filter(|_| !rings.lists(view.me)));
@@ -173,30 +198,35 @@ impl TombstoneGc {
 
     /// Has the present step repeated, because a store has failed or a partition has lost rows.
     fn interrupt(&mut self, out: &mut Vec<Effect>) {
-        (self.closing, self.settling) = Default::default();
+        self.closing = Closing::default();
+        self.settling = Settling::default();
         if std::mem::take(&mut self.is_sweeping) {
             out.push(Effect::Flush);
         }
     }
 
+    /// Takes every step that is possible now. The steps note their progress in a copy of the shared
+    /// state, which is published if it has changed.
     fn check(&mut self, view: &GcView<'_>, out: &mut Vec<Effect>) {
-        let mut news = view.stability().clone();
-        self.days.advance(view, self.config, &mut self.record, &mut news);
-        report::note_names(view, &mut news);
+        let mut stability = view.stability().clone();
+        self.days.advance(view, self.config, &mut self.record, &mut stability);
+        report::note_names(view, &mut stability);
         if !self.is_outdated && view.own.is_complete {
             self.record.belongs_to(view.own.incarnation);
             self.purge(view, out);
-            self.take_part(view, &mut news, out);
+            self.take_part(view, &mut stability, out);
         } else {
-            (self.closing, self.settling) = Default::default();
+            self.closing = Closing::default();
+            self.settling = Settling::default();
         }
 
-        if self.record != self.written.0 && self.written.1 {
-            self.written = (self.record.clone(), false);
+        // One write of the record at a time. Its completion causes another check.
+        if self.record != self.written.record && self.written.is_durable {
+            self.written = WrittenRecord { record: self.record.clone(), is_durable: false };
             out.push(Effect::Persist(self.record.encode()));
         }
-        if news != *view.stability() {
-            out.push(Effect::Attest(Box::new(news)));
+        if stability != *view.stability() {
+            out.push(Effect::Attest(Box::new(stability)));
         }
 
         let calendar = view.metadata.calendar();
@@ -207,6 +237,7 @@ impl TombstoneGc {
         self.next_at = view.now + if is_busy { period.min(BUSY_PERIOD) } else { period };
     }
 
+    /// Starts the store's purge at a new horizon, or notes that it has finished.
     fn purge(&mut self, view: &GcView<'_>, out: &mut Vec<Effect>) {
         if self.is_sweeping && view.own.purged == self.horizon {
             tracing::debug!(horizon = self.horizon.0, "tombstone GC: purge finished");
@@ -225,24 +256,25 @@ impl TombstoneGc {
     }
 
     /// Closes and settles days, and moves the horizon.
-    fn take_part(&mut self, view: &GcView<'_>, news: &mut Stability, out: &mut Vec<Effect>) {
+    fn take_part(&mut self, view: &GcView<'_>, stability: &mut Stability, out: &mut Vec<Effect>) {
         let round = round::Round::of(view);
         if self.must_purge() {
+            // The purge of the last round comes before the next round.
             self.settling = Settling::default();
         } else {
             self.settling.advance(view, round.as_ref(), &mut self.record, out);
             // The round's day must stay the same until the slowest store has settled it.
             if !self.settling.is_running() {
-                self.closing.advance(view, &mut self.record, news, out);
+                self.closing.advance(view, &mut self.record, stability, out);
             }
         }
 
-        if let (durable, true) = &self.written {
-            durable.attest(view.me, news);
+        if self.written.is_durable {
+            self.written.record.attest(view.me, stability);
         }
         if let Some(horizon) = round.and_then(|round| round.horizon(view)) {
             tracing::info!(day = horizon.day.0, "tombstone GC advanced its horizon");
-            news.horizon = horizon;
+            stability.horizon = horizon;
         }
     }
 }

@@ -1,14 +1,23 @@
 //! Tasks: requests that consist of other requests.
 //!
-//! Example: a delete without a context must remove what a quorum has. Its task starts a read, bases
-//! the write on the result, starts that write, and responds with its outcome.
-//! Shape: the coordinator calls `start` once, and `on_result` for each request that the task has
-//! started. The task says through its `TaskContext` what happens next, and counts its memory there.
-//! A new kind gets a variant here and a file of its own.
-//! Source: docs/design/requests.md#tasks, docs/decisions/0101.
-//! Invariants: a task sends nothing to a replica. Each of its requests gets one result by its
-//! deadline, so it needs no timer for that. A task ends at once when its client leaves, so it must
-//! be safe to stop between any two requests.
+//! A delete without a context must remove what a quorum has. So its task starts a read, bases the
+//! write on the result, starts that write, and responds with its outcome. Batches, transactions and
+//! the checks of groups are tasks, too. `restamping` is the smallest one, and a good place to
+//! begin.
+//!
+//! The coordinator calls `start` once, and `on_result` for each request that the task has started.
+//! The task says through its `TaskContext` what happens next, and counts its memory there. A new
+//! kind gets a variant here and a file of its own. See docs/design/requests.md#tasks and
+//! docs/decisions/0101.
+//!
+//! # Invariants
+//!
+//! - A task sends nothing to a replica. Quorums, changes of the layout and lost peers are thus
+//!   handled in one place, `crate::quorum`.
+//! - Plain gets and puts are not tasks, because they would pay for a layer that they do not need.
+//! - Each request of a task gets one result by its deadline, so a task needs no timer for that.
+//! - A task must be safe to stop between any two requests. It ends at once when its client leaves,
+//!   unless it is a transaction that may hold keys.
 
 pub(crate) mod batch;
 pub(crate) mod confirming;
@@ -46,6 +55,7 @@ use crate::quorum::ClusterView;
 use crate::quorum::op::Op;
 use crate::quorum::watch::shared::SharedPollId;
 
+/// A running task of any kind.
 #[derive(Debug)]
 pub(crate) enum Task {
     Batch(Box<Batch>),
@@ -85,7 +95,7 @@ impl Task {
             Self::ReadThenWrite(task) => task.read(cx),
             Self::Restamping(task) => task.propose(cx),
             Self::Settling(task) => task.settle(cx),
-            Self::SharedPoll(id) => shared_poll::tend(cx, *id),
+            Self::SharedPoll(id) => shared_poll::advance(cx, *id),
             Self::Transaction(task) => task.start(cx),
             Self::TransactionRecovery(task) => task.start(cx),
             Self::Turn(task) => task.start(cx),
@@ -124,7 +134,7 @@ impl Task {
         } else if let Self::Settling(task) = self {
             task.repeat(cx);
         } else if let Self::SharedPoll(id) = self {
-            shared_poll::tend(cx, *id);
+            shared_poll::advance(cx, *id);
         } else if let Self::Transaction(task) = self {
             task.advance(cx);
         } else if let Self::TransactionRecovery(task) = self {
@@ -150,6 +160,7 @@ impl Execution {
             return Ok(Self::Task(Task::Restamping(Box::new(Restamping::new(proposal)))));
         }
 
+        // All else is one quorum operation, unless it is a write that must read its key first.
         let op = Op::new(cluster, client.session, &client.rights, request)?;
         let Op::Write(mut write) = op else { return Ok(Self::Op(op)) };
         if let Permission::Restricted(restrictions) = permission {

@@ -20,11 +20,10 @@ pub(crate) struct Receivers {
 }
 
 impl Decommission {
-    /// Returns the nodes that are to get the hints for `target`: the target itself; the present
-    /// holders, if it is no longer one of them; or, if this node drains or leaves and cannot reach
-    /// it, a fallback that keeps the hints in this node's place. Without such a fallback the
-    /// reachable holders get them, if there are at least W. They also get them if the actor of a
-    /// hint `has_ended`, because the fallback may have closed its day.
+    /// Returns the nodes that are to get the hints for `target`. Usually that is the target itself.
+    /// If there is no receiver, the hints stay here for now.
+    ///
+    /// `has_ended` tells whether one of the hints is of an actor whose last day is over.
     pub(crate) fn receivers(
         &self,
         view: &DecommissionView<'_>,
@@ -35,6 +34,8 @@ impl Decommission {
         let Some(rings) = view.rings else { return Receivers::default() };
         let region = rings.region_of(target);
         let set = rings.target().own_set(partition, region);
+
+        // The partition has moved since the hints were stored. Its present holders get them.
         if !rings.is_owner(target, partition) {
             return Receivers { nodes: set.primaries.to_vec(), hint_for: None };
         }
@@ -42,7 +43,9 @@ impl Decommission {
             return Receivers { nodes: vec![target], hint_for: None };
         }
 
-        // This node cannot wait for the target.
+        // This node is about to stop, and cannot wait for the target. Another fallback keeps the
+        // hints in its place. But that one must not get the write of an ended actor: it may have
+        // told tombstone GC already that it holds no such hints.
         let stays = |node: &NodeId| {
             let member =
                 view.gossip.member(*node).filter(|member| member.presence == Presence::Stays);
@@ -57,7 +60,8 @@ impl Decommission {
             return Receivers { nodes: vec![fallback], hint_for: Some(target) };
         }
 
-        // On fewer holders, the write would be on fewer disks than were acknowledged.
+        // As a last resort, the reachable holders in the target's region apply the writes. There
+        // must be W of them, or a write could end up on fewer disks than were acknowledged.
         let is_near = |node: &NodeId| {
             rings.iter().any(|ring| ring.own_set(partition, region).primaries.contains(node))
         };

@@ -5,8 +5,8 @@
 //! wait. So this node begins no exchange with such a peer, and puts off the peer's own requests for
 //! roots. Source: Dynamo §4.6, §4.7; docs/decisions/0035.
 //! Invariants: a node that has lost its store waits for no handoff, and lets no peer wait, because
-//! it cannot serve before its exchanges. No node is put off for longer than `PUT_OFF_MAX`, even if
-//! the delivery of pending handoffs never ends.
+//! it cannot serve before its exchanges. No node is put off for longer than `PUT_OFF_MAX`, because
+//! under steady writes the delivery of pending handoffs may never end.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::{DecommissionView, Effect};
 #[derive(Debug, Default)]
 pub(super) struct Returning {
     returned_at: SortedMap<NodeId, Instant>,
-    told: BTreeSet<NodeId>,
+    last_reported: BTreeSet<NodeId>,
 }
 
 impl Returning {
@@ -49,8 +49,8 @@ impl Returning {
         out: &mut Vec<Effect>,
     ) {
         let put_off = self.put_off(now, view);
-        if put_off != self.told {
-            self.told = put_off.clone();
+        if put_off != self.last_reported {
+            self.last_reported = put_off.clone();
             out.push(Effect::PutOff(put_off));
         }
     }
@@ -58,25 +58,28 @@ impl Returning {
     /// Returns the peers that are getting pending handoffs, and are exempt from anti-entropy
     /// meanwhile.
     pub(super) fn put_off(&self, now: Instant, view: &DecommissionView<'_>) -> BTreeSet<NodeId> {
-        let is_settled =
+        // Transfers use anti-entropy, too, and must not wait.
+        let is_stable =
             view.rings.is_some_and(|rings| rings.older().is_empty()) && view.data.is_synced;
-        let is_back = |node: &NodeId| !view.replaced.contains_key(node) && self.is_back(now, *node);
+        let is_within_delay =
+            |node: &NodeId| !view.replaced.contains_key(node) && self.is_within_delay(now, *node);
         view.handoff
             .pending_handoff_targets()
             .into_iter()
-            .filter(|node| is_settled && is_back(node))
+            .filter(|node| is_stable && is_within_delay(node))
             .collect()
     }
 
     /// Returns whether a peer came back so recently that it may still be getting pending handoffs,
-    /// or is still away.
-    fn is_back(&self, now: Instant, node: NodeId) -> bool {
+    /// or has not come back yet.
+    fn is_within_delay(&self, now: Instant, node: NodeId) -> bool {
         self.returned_at.get(&node).is_none_or(|at| now < *at + PUT_OFF_MAX)
     }
 }
 
 /// Longest time for which a peer is put off. Guess: enough to deliver some hundred thousand
-/// objects.
+/// objects. With less, more objects are sent twice; with more, differences that handoff does not
+/// know stay for longer.
 const PUT_OFF_MAX: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
@@ -91,7 +94,7 @@ mod tests {
         let began = Instant(1_000_000);
         returning.on_request(began, node);
         returning.on_request(began + PUT_OFF_MAX / 2, node);
-        assert!(returning.is_back(began + PUT_OFF_MAX / 2, node));
-        assert!(!returning.is_back(began + PUT_OFF_MAX, node));
+        assert!(returning.is_within_delay(began + PUT_OFF_MAX / 2, node));
+        assert!(!returning.is_within_delay(began + PUT_OFF_MAX, node));
     }
 }

@@ -1,9 +1,11 @@
 //! The calendar of tombstone GC: begins the first day and each later one.
 //!
-//! Shape: a day begins when the trusted date changes, or when a majority has known the present day
-//! for the length of a day, with or without restarts. So the calendar goes on after wrong clocks
-//! have moved it ahead, and no single node can make it run. The first day begins a day after the
-//! cluster was formed. The trusted time is noted in the cluster metadata, for the next start.
+//! The calendar is a number in the cluster metadata. The *trusted time* is the node's clock, except
+//! that it follows a jump only after that has lasted. A day begins when its date changes, or when a
+//! majority has known the present day for the length of a day, with or without restarts. So the
+//! calendar goes on after wrong clocks have moved it ahead, and no single node can make it run. The
+//! first day begins a day after the cluster was formed. The trusted time is noted in the cluster
+//! metadata, for the next start.
 //! Source: docs/design/tombstone-gc.md#days.
 
 use std::time::Duration;
@@ -22,54 +24,61 @@ pub(super) struct Days {
 }
 
 impl Days {
-    /// Begins a day in `news` if one is due.
+    /// Begins a day in `stability` if one is due.
     pub(super) fn advance(
         &mut self,
         view: &GcView<'_>,
         config: GcConfig,
         record: &mut Record,
-        news: &mut Stability,
+        stability: &mut Stability,
     ) {
-        self.note_time(view, news);
+        self.note_time(view, stability);
 
-        let today = news.today;
-        let tomorrow = news.today.plus(1);
+        let today = stability.today;
+        let tomorrow = stability.today.plus(1);
         let waits =
             view.members().any(|node| node == view.me) && view.progress(view.me).ready < tomorrow;
         if waits && has_known_for_a_day(view, config, record) {
-            news.members.entry(view.me).or_default().ready = tomorrow;
+            stability.members.entry(view.me).or_default().ready = tomorrow;
         }
 
-        let is_ready =
-            |node: &NodeId| news.members.get(node).is_some_and(|member| member.ready >= tomorrow);
+        let is_ready = |node: &NodeId| {
+            stability.members.get(node).is_some_and(|member| member.ready >= tomorrow)
+        };
         let has_lasted = 2 * view.members().filter(is_ready).count() > view.members().count();
         let date = view.passed.map_or(Day::NONE, |passed| Day::of(passed).min(DATE_MAX));
+
+        // The first day must not begin by the date, which may change right after the cluster was
+        // formed.
         let is_due = if today.is_none() {
-            has_lasted && news.noted.is_some()
+            has_lasted && stability.noted.is_some()
         } else {
             has_lasted || date > today
         };
         if is_due && today < Day::LAST {
-            news.today = tomorrow.max(date).max(news.formed_on.plus(1));
+            stability.today = tomorrow.max(date).max(stability.formed_on.plus(1));
         }
     }
 
-    fn note_time(&mut self, view: &GcView<'_>, news: &mut Stability) {
-        let is_due =
-            news.noted.is_none_or(|noted| noted.wall.0.abs_diff(view.wall.0) >= NOTE_PERIOD_MS);
+    /// Records the trusted time in the cluster metadata now and then, so that a node has a time to
+    /// compare its clock with after a restart.
+    fn note_time(&mut self, view: &GcView<'_>, stability: &mut Stability) {
+        let is_due = stability
+            .noted
+            .is_none_or(|noted| noted.wall.0.abs_diff(view.wall.0) >= NOTE_PERIOD_MS);
         if is_due && view.is_wall_trusted && self.note_at <= view.now {
             self.note_at = view.now + NOTE_PAUSE;
-            if news.noted.is_none() {
-                news.formed_on = Day::of(view.wall).min(DATE_MAX);
+            if stability.noted.is_none() {
+                stability.formed_on = Day::of(view.wall).min(DATE_MAX);
             }
-            let number = news.noted.map_or(0, |noted| noted.number.saturating_add(1));
-            news.noted = Some(NotedTime { number, wall: view.wall });
+            let number = stability.noted.map_or(0, |noted| noted.number.saturating_add(1));
+            stability.noted = Some(NotedTime { number, wall: view.wall });
         }
     }
 }
 
-/// Returns whether this node has known the present day for the length of a day. After a large step
-/// of the time it restarts.
+/// Returns whether this node has known the present day for the length of a day. After a large jump
+/// of the clock, the measurement starts again.
 fn has_known_for_a_day(view: &GcView<'_>, config: GcConfig, record: &mut Record) -> bool {
     let today = view.stability().today;
     let day_ms = config.day_ms as u64;
@@ -93,13 +102,16 @@ impl GcConfig {
 /// The latest date that the calendar jumps to, in 2049. A clock that is far ahead must leave days
 /// for the years to come.
 const DATE_MAX: Day = Day(29_000);
-/// Time between two notes of the trusted time. Guess: each is a write of the cluster metadata on
-/// every node.
+/// Time between two notes of the trusted time. Guess: each note is a write of the cluster metadata
+/// on every node, so a shorter period costs more of those. With a longer one, a restarted node
+/// begins from an older time.
 const NOTE_PERIOD_MS: u64 = 3_600_000;
 /// Least time between two notes of one process, so that nodes that trust different times do not
 /// answer each other without end.
 const NOTE_PAUSE: Duration = Duration::from_secs(60);
-/// Largest step of the time that can end a day before it is trusted. Guess: a long weekend.
+/// Largest jump of the clock that can end a day before the new time is trusted. Guess: a long
+/// weekend, for which a cluster may be switched off. With less, such a pause starts the day again;
+/// with more, larger errors of the clocks end days early.
 const STEP_MS_MAX: u64 = 3 * WallTime::DAY_MS;
 /// Lead of the calendar without a warning. Each wrong step within `STEP_MS_MAX` can add a day.
 const AHEAD_DAYS_MAX: u16 = 7;

@@ -45,6 +45,6 @@ pub(crate) enum Effect {
     Purge(Day, BTreeSet<Partition>),
     /// Let the store flush. That ends the work of the last `Purge`.
     Flush,
-    /// The directory is outdated: set its files aside (`cluster::set_aside`).
+    /// The data directory has missed a round of GC: set its files aside (`cluster::set_aside`).
     SetAside,
 }

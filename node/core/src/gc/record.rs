@@ -15,17 +15,20 @@ use crate::cluster::metadata::{Horizon, RoundId, Stability};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// The incarnation that `settled` speaks of.
+    /// The incarnation of the store to which `settled` applies. A store gets a new one when it
+    /// loses data.
     store: Option<Actor>,
     /// The latest horizon that the directory has followed; `None` until it knows a layout, and so
     /// can take rows.
     followed: Option<Day>,
-    /// The revision of a role without partitions, under which the directory was empty.
+    /// The revision of this node's role in the layout at which it held no partitions and no rows.
+    /// Rounds up to that revision could not have needed this directory.
     pub(super) emptied: Option<u32>,
     /// The latest horizon at which the rows have been purged.
     pub(super) swept: Day,
     pub(super) settled: Option<Settlement>,
-    /// How far the rows went in the round that led to `followed`.
+    /// The lsn that the rows files had reached in the round that led to `followed`. Files with a
+    /// lower one are an older copy.
     flushed: Lsn,
     /// The present day, and since when this node has known it.
     pub(super) known: Option<(Day, WallTime)>,
@@ -38,7 +41,7 @@ pub(super) struct Settlement {
     pub(super) round: RoundId,
     /// The partitions that were checked by anti-entropy, and have lost nothing since.
     pub(super) partitions: BTreeSet<Partition>,
-    /// How far the rows went when they had all that these exchanges brought.
+    /// The lsn that the rows files had reached when they had all that these exchanges brought.
     pub(super) flushed: Lsn,
 }
 
@@ -82,6 +85,7 @@ impl Record {
             return true;
         }
         if self.followed.is_none() {
+            // A new directory has no rows yet, so it cannot have missed anything.
             self.emptied = unlisted;
         } else if let Some(settled) =
             self.settled.as_ref().filter(|settled| settled.day >= horizon.day)
@@ -96,8 +100,8 @@ impl Record {
         true
     }
 
-    /// Takes how far the rows go after the store was opened, and forgets the rounds that
-    /// they lack.
+    /// Takes the lsn that the rows files have reached, after the store was opened. If they are
+    /// older than the record says, forgets the rounds whose results they lack.
     pub(super) fn check_rows(&mut self, flushed: Lsn) {
         self.settled.take_if(|settled| flushed < settled.flushed);
         if flushed < self.flushed {
@@ -109,14 +113,14 @@ impl Record {
         }
     }
 
-    /// Notes in `news` what this node has settled or handed over. The record must be durable.
-    pub(super) fn attest(&self, me: NodeId, news: &mut Stability) {
+    /// Notes in `stability` what this node has settled or handed over. The record must be durable.
+    pub(super) fn attest(&self, me: NodeId, stability: &mut Stability) {
         if let Some(settled) = &self.settled {
-            let own = news.members.entry(me).or_default();
+            let own = stability.members.entry(me).or_default();
             own.settled = own.settled.max(Some((settled.day, settled.round)));
         }
         if let Some(revision) = self.emptied {
-            news.release(me, revision);
+            stability.release(me, revision);
         }
     }
 

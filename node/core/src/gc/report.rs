@@ -9,12 +9,12 @@ use super::GcView;
 use super::round::partitions_of;
 use crate::cluster::metadata::Stability;
 
-/// Notes in `news` the names of the members that gossip knows.
-pub(super) fn note_names(view: &GcView<'_>, news: &mut Stability) {
+/// Notes in `stability` the names of the members that gossip knows.
+pub(super) fn note_names(view: &GcView<'_>, stability: &mut Stability) {
     let known =
         |node| if node == view.me { Some(view.gossip.own()) } else { view.gossip.member(node) };
     for member in view.members().filter_map(known) {
-        news.names.entry(member.node).or_insert_with(|| member.name.clone());
+        stability.names.entry(member.node).or_insert_with(|| member.name.clone());
     }
 }
 
@@ -26,7 +26,8 @@ impl GcView<'_> {
         let nodes: Vec<NodeId> = self.members().chain(self.past_owners()).collect();
         let reached = calendar.horizon.max(stability.formed_on.previous());
 
-        // The nodes that are late at one step hold all others up at the next.
+        // Name only the nodes that are late at the earliest step. The others are merely waiting for
+        // them.
         let is_absent = |node: &NodeId| !self.reaches(*node);
         let is_leaving = |node: &NodeId| !self.members().any(|member| member == *node);
         let is_open = |node: &NodeId| self.closed_by(*node) <= reached;

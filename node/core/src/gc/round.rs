@@ -36,6 +36,8 @@ impl Round {
             members.map(|node| Some((node, state.incarnation(node)?))).collect::<Option<_>>()?;
         let classes = state.classes();
 
+        // The id is a hash of all that the round depends on. A new layout or a replaced store gives
+        // another id, so that what was settled before no longer counts.
         let conditions =
             codec::encode(&(&view.stability().horizon, layout.id(), &stores, &classes));
         let id = u64::from_be_bytes(

@@ -1,4 +1,4 @@
-//! Tombstone GC: settles days.
+//! Tombstone GC, step 2: settles days.
 //!
 //! Shape: when all members have closed a day, the writes of its actors are on holders. A store
 //! *settles* the day by running anti-entropy on each of its partitions with each other holder in
@@ -45,6 +45,9 @@ impl Settling {
     ) {
         let done = record.settled_day().max(view.stability().horizon.day);
         let round = round.filter(|round| round.day > done && round.stores.contains_key(&view.me));
+
+        // A new or changed round starts from scratch. Exchanges that are already running do not
+        // count.
         if self.running.as_ref().map(|running| &running.round) != round {
             self.running = round.map(|round| RoundExchanges::of(view, round));
             out.extend(round.map(|_| Effect::RestartAntiEntropy));
@@ -52,7 +55,8 @@ impl Settling {
 
         let Some(running) = &mut self.running else { return };
         if running.left.is_empty() {
-            // Otherwise a lost WAL, or an older copy of one store, could lack a tombstone
+            // All exchanges are done. Flush what they have brought, and record the lsn of the rows
+            // files. A lost WAL or an older copy of those files could otherwise lack a tombstone
             // unnoticed.
             if !std::mem::replace(&mut running.is_flushing, true) {
                 out.push(Effect::Flush);

@@ -37,7 +37,7 @@ pub(crate) struct StoreReadiness {
     pub(crate) is_complete: bool,
     /// Whether everything from before the last `Effect::Flush` is in the rows.
     pub(crate) is_flushed: bool,
-    /// How far the rows go.
+    /// The lsn up to which the rows files have all writes.
     pub(crate) flushed: Lsn,
     /// The horizon of the last `Effect::Purge` that the store has finished.
     pub(crate) purged: Day,

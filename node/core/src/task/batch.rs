@@ -22,7 +22,8 @@ pub(crate) struct Batch {
     /// The error of the first read that did not fit into the response. All further reads get the
     /// same.
     full: Option<RequestError>,
-    /// The results that a group has allowed for a limited time.
+    /// The results that the caller may see as the member of a group, each with the time for which
+    /// that check holds.
     limited: Vec<(usize, Validity)>,
 }
 
@@ -64,6 +65,8 @@ impl Batch {
         self.missing -= 1;
 
         if self.missing == 0 {
+            // While the batch waited for its slowest item, the caller may have been removed from a
+            // group. Withhold the results whose check is too old.
             for (index, _) in
                 self.limited.iter().filter(|(_, validity)| validity.left(cx.cluster).is_zero())
             {
@@ -85,5 +88,6 @@ impl Batch {
 }
 
 /// Number of largest responses for which a batch has capacity. Guess: together they fill a quarter
-/// of a frame, which takes a few milliseconds to write.
+/// of a frame, which takes a few milliseconds to write. More would hold up other clients; fewer
+/// would make clients repeat more reads.
 const RESPONSES_COUNT: usize = 4;

@@ -26,6 +26,8 @@ use crate::quorum::{CONFIRMED_ROWS_MAX, OVERLOADED};
 pub(crate) struct Confirming {
     response: ClientResponse,
     keyspace: KeyspaceId,
+    /// Whether the rows are for a backup. A read must then not return an older state than was
+    /// found.
     is_pinned: bool,
     /// Rows whose read has begun.
     begun_count: usize,
@@ -37,7 +39,7 @@ pub(crate) struct Confirming {
 }
 
 impl Confirming {
-    /// Takes the response of a watch, or of the read of a backup, which `is_pinned`.
+    /// Takes the response of a watch, or, if `is_pinned`, of the read of a backup.
     pub(crate) fn new(keyspace: KeyspaceId, is_pinned: bool, response: ClientResponse) -> Self {
         let bytes = bytes_of(&response);
         let absent = BTreeSet::new();
@@ -58,6 +60,7 @@ impl Confirming {
                 .respond(Ok(std::mem::replace(response, ClientResponse::Page(Page::default()))));
         }
 
+        // One read is always allowed, so that the task makes progress.
         let free_count = CONFIRMED_ROWS_MAX.saturating_sub(cx.client.account.requests_count());
         let count = free_count.max(usize::from(self.reading_count == 0));
         for row in rows_of(response)[self.begun_count..].iter().take(count) {

@@ -1,8 +1,9 @@
 //! What a coordinator knows about the keys for which transactions compete.
 //!
 //! Shape: a key is *busy* for a while after two of this coordinator's transactions have wanted it
-//! at once, or after its proposer has said so. Transactions on busy keys take turns, and the others
-//! need no further message.
+//! at once, or after its proposer has said so. Transactions on busy keys wait for a turn
+//! (`transaction::turn`), so that they do not abort each other. All others skip that, and save its
+//! messages.
 //! Source: docs/design/transactions.md#turns. Keys are `Place::row_hash`es.
 
 use std::collections::BTreeMap;

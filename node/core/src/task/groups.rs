@@ -1,10 +1,15 @@
-//! Groups: checks requests for their data, and carries out the requests that manage them.
+//! Groups: users who share collections. This module checks requests for a group's data, and carries
+//! out the requests that manage groups.
 //!
-//! Shape: a group is one key of the consistent keyspace `access`. `gate` decides requests for data
-//! by the rows in `cache`, and `gating` has its two tasks. `task` is a request about groups: a
-//! series of reads and proposals.
+//! A group, with its members and their roles, is one row of the consistent keyspace `access`.
+//! Reading it for every request would be too slow, so a node keeps the rows in a `cache` for a
+//! limited time. The `gate` allows or denies requests by these rows, and holds them while a row is
+//! read; `gating` has its two tasks. `task` is a request about groups: a series of reads and
+//! proposals. The rules for changes are in `crate::cluster::groups`.
+//!
 //! Source: docs/design/login.md#groups, docs/decisions/0087.
-//! Invariant: no request about groups uses the cache.
+//! Invariant: no request about groups uses the cache, so a removed administrator can change
+//! nothing.
 
 mod cache;
 pub(crate) mod gate;
@@ -60,5 +65,6 @@ fn value_in(result: RequestResult) -> Result<Option<Value>, RequestError> {
 /// The error for a row that was not read in time.
 pub(super) const NO_ROW: RequestError =
     RequestError::Unavailable { replied: 0, needed: 1, region: None };
-/// Deadline of a read that others wait behind. Guess: several changes of the proposer.
+/// Deadline of a read that others wait behind. Guess: time to try several proposers. With less, one
+/// failed proposer fails the read; with more, a hung read holds the others up for longer.
 const ROW_WITHIN: Duration = Duration::from_secs(3);

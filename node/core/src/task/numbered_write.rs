@@ -1,9 +1,21 @@
-//! A numbered write: the node reads the key, binds the operation in place of its client, and writes
-//! the delta.
+//! A numbered write: an exactly-once write for clients that do not compute deltas themselves, such
+//! as those of the HTTP API.
 //!
-//! Shape: the read shows the session's last number and its totals (`Numbered`). Without a read
-//! quorum, a weak or sloppy write is bound to what one replica has, or else to its client's
-//! context. A crowded key takes the operation without its session.
+//! The client numbers the writes of its session to a key. The node reads the key, *binds* the
+//! operation in the client's place (gives it its dot, and turns it into a delta), and writes that
+//! delta. The read shows the session's last number, and so whether the write is a repetition.
+//!
+//! ```text
+//!  Reading ---> InSession ------> respond
+//!     |  |          | the key has become crowded
+//!     |  |          v
+//!     |  +----> WithoutSession -> respond     the key has too many sessions already
+//!     +-------> Repeating ------> respond     the read shows the write
+//! ```
+//!
+//! Without a read quorum, a weak or sloppy (*relaxed*) write is bound to what one replica has, or
+//! else to its client's context.
+//!
 //! Source: docs/design/requests.md#the-read-before-a-write.
 //! Invariant: every node binds a number to the same dot, so a repeated write counts once unless its
 //! key is crowded.
@@ -72,6 +84,7 @@ impl NumberedTask {
         })
     }
 
+    /// Reads the key: from a quorum, or from one replica after that has failed.
     pub(super) fn read(&self, cx: &mut TaskContext<'_>) {
         let r = self.read_error.as_ref().map(|_| 1);
         let min_ctx = self.operate.context.clone().filter(|_| r.is_none() || self.is_removal());
@@ -80,6 +93,7 @@ impl NumberedTask {
             Some(footprint) => DataRequest::GetPart(Box::new(get), footprint),
             None => DataRequest::Get(get),
         };
+        // A relaxed write goes on if the read fails, so it must keep time for that.
         let deadline = if self.is_relaxed() { cx.half_time() } else { cx.client.deadline };
         cx.call(0, Call { deadline, ..cx.client.clone().with(request) });
     }
@@ -127,6 +141,7 @@ impl NumberedTask {
             Err(error)
                 if error.is_retryable() && self.is_relaxed() && self.read_error.is_none() =>
             {
+                // No read quorum. Try a single replica.
                 self.read_error = Some(error);
                 self.read(cx);
             }
@@ -156,7 +171,7 @@ impl NumberedTask {
     /// Makes sure that a write quorum has a write which the read has shown already. This succeeds
     /// even if its document was deleted since.
     fn repeat(&mut self, cx: &mut TaskContext<'_>, found: &Object) -> Result<(), RequestError> {
-        // The whole object is written, so an excerpt will not do.
+        // The whole object is written again, so the part that was read is not enough.
         if self.footprint.take().is_some() {
             self.read(cx);
             return Ok(());
@@ -204,7 +219,8 @@ impl NumberedTask {
         }
 
         let delta = numbered.bind(found, wall)?.encode();
-        // Only a replica can reset more counters than the delta of a session may name.
+        // The delta can exceed what a session may send, if it resets very many counters. The
+        // operation then goes without its session, and a replica binds it.
         Ok(Object::decode_delta(&delta).is_ok().then(|| Write {
             place: place.clone(),
             delta,

@@ -1,4 +1,6 @@
-//! The keyspaces in which new transactions wait, so that a backup can end.
+//! The keyspaces in which new transactions wait, so that a backup can end. A backup must not
+//! contain half of a transaction, so it reads changes again until it finds no new one. Under steady
+//! load, only a short pause lets that happen.
 //!
 //! Source: docs/design/transactions.md#backups.
 //! Invariants: a pause ends by itself within `PAUSE_MAX`, and a keyspace is paused for a quarter of

@@ -1,9 +1,11 @@
-//! Holds the response to a write until a quorum has the merged row, so that indexes list its sums
-//! and combinations of fields.
+//! Holds the response to a write until a quorum has the merged row, so that indexes list it. Each
+//! replica indexes its own copy. If two replicas each have one of two additions to a counter,
+//! neither lists the true sum. The same holds for an index on several fields. So a read merges the
+//! copies and repairs them before the client gets its response.
 //!
 //! Source: docs/design/queries.md#compound-indexes-and-sums.
-//! Invariant: the write is stored, so the response is success or `unknown`. A relaxed write always
-//! succeeds.
+//! Invariant: the write is stored, so the response is success or `unknown`. A weak or sloppy
+//! (*relaxed*) write always succeeds.
 
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, Written};

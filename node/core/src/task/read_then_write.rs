@@ -43,8 +43,9 @@ impl ReadThenWrite {
             cx.spend(result_bytes(&result) + write.payload_bytes());
         }
 
-        // Other writes can leave the read to the replica that binds them, but only the coordinator
-        // checks rights.
+        // Without a read quorum, other weak or sloppy writes go ahead, and the replica that applies
+        // them uses its own copy. A restricted write cannot, because only the coordinator checks
+        // its rights against the stored value. So it reads again, from one replica.
         let lacks_quorum =
             self.get.r.is_none() && matches!(result, Err(RequestError::Unavailable { .. }));
         if lacks_quorum && write.is_relaxed && is_restricted {

@@ -1,5 +1,9 @@
-//! A conditional write that its sender will not repeat. If the key refuses its stamp, the node
-//! tries the one that it is offered.
+//! A conditional write that its sender will not repeat.
+//!
+//! The idempotency key of a conditional write has a *stamp*, which is about the time. A key refuses
+//! a stamp that is too old or too far ahead, and offers one that fits. Usually only the client can
+//! take that offer, since only it knows whether it has sent other attempts. Here there are none, so
+//! the node takes it.
 //!
 //! Invariant: the write counts once, because a refused attempt has changed nothing, and there is no
 //! other attempt.

@@ -1,8 +1,14 @@
-//! A request that has met the intent of a transaction: the task reads the record, resolves the
-//! intent, and repeats the request.
+//! A request that has met the *intent* of a transaction: a prepared write that locks the key.
 //!
-//! Shape: a write is repeated at once, and waits in the key's queue while the record is read. So it
-//! is there when the key becomes free. A read is repeated after the `Resolve`.
+//! The key alone cannot tell whether that transaction has committed; only its *record* can, which
+//! is in another key. So this task *settles* the intent: it reads the record, applies or drops the
+//! intent accordingly (`Resolve`), and repeats the request. If the transaction is still pending, a
+//! plain read returns the old value. A write waits, or aborts the transaction if that is overdue or
+//! younger than its own (*wound-wait*, which rules out deadlocks).
+//!
+//! A write is repeated at once, and waits in the key's queue while the record is read. So it is
+//! there when the key becomes free. A read is repeated after the `Resolve`.
+//!
 //! Source: docs/design/transactions.md#meeting-an-intent.
 //! Invariant: an intent is dropped only when its record can no longer commit it. Clocks decide only
 //! which attempt is aborted.
@@ -86,6 +92,8 @@ impl IntentSettling {
         index: usize,
         result: RequestResult,
     ) {
+        // The repetition got through. An earlier attempt with an unknown outcome overrides its
+        // error.
         if index != STEP_INDEX {
             return cx
                 .respond(result.map_err(|error| self.blocked.unknown.take().unwrap_or(error)));
@@ -114,6 +122,7 @@ impl IntentSettling {
         cx.run(op.map(|op| Op::Proposing(Box::new(op))), cx.client.deadline);
     }
 
+    /// Acts on the record of the transaction that has left `intent`.
     fn on_record(
         &mut self,
         cx: &mut TaskContext<'_>,
@@ -121,7 +130,15 @@ impl IntentSettling {
         record: Option<&RecordState>,
     ) {
         let is_plain_read = !self.is_write() && !self.blocked.waits;
-        let is_overdue = matches!(record, Some(RecordState::Pending { timeouts, .. }) if self.is_overdue(cx, timeouts.blocking_ms));
+        let is_overdue = match record {
+            Some(RecordState::Pending { timeouts, .. }) => {
+                self.is_overdue(cx, timeouts.blocking_ms)
+            }
+            Some(
+                RecordState::Committed { .. } | RecordState::Finished(_) | RecordState::Refused(_),
+            )
+            | None => false,
+        };
         let may_abort =
             intent.version == self.blocked.by.version && (self.is_older() || is_overdue);
         match verdict(&intent, &self.blocked.proposal.place, record) {
@@ -129,10 +146,13 @@ impl IntentSettling {
                 self.respond_with_value(cx)
             }
             Some(commits) => self.resolve(cx, intent, commits),
+            // The transaction is pending, so the value under its intent is still current.
             None if is_plain_read => self.respond_with_value(cx),
             None if !may_abort => self.pause(cx),
             None if Rule::AbortsAreRecordedFirst.is_broken() => self.resolve(cx, intent, false),
             None => {
+                // The record must say so before the intent is dropped, or the attempt could still
+                // commit.
                 let abort = TransactionStep::Abort(intent.attempt);
                 self.send(cx, intent, abort);
             }
@@ -215,9 +235,9 @@ impl IntentSettling {
 
 /// The index of the steps that settle an intent. Repetitions have 0.
 const STEP_INDEX: usize = 1;
-/// A busy key is never without an intent. The second one was prepared during the read, so the value
-/// under it was current then.
+/// A read returns the value under the second intent that it meets, so that a busy key cannot starve
+/// it. That intent was prepared during the read, so the value under it was current then.
 const READ_INTENTS_MAX: u32 = 2;
-/// A backup needs more: that not even a minority had stored the intent when the read began. That
-/// holds for the third.
+/// The same for the read of a backup. It needs an intent that not even a minority had stored when
+/// the read began, which is certain only for the third.
 const WAITING_READ_INTENTS_MAX: u32 = 3;

@@ -1,6 +1,8 @@
-//! Runs the rounds of a shared poll, one after the other, and wakes its watches after each.
+//! The task behind a *shared poll*: all watches of one credential on the same keys follow a single
+//! poll of the replicas, instead of each asking for itself. This task runs the poll's rounds one
+//! after the other, and wakes the watches after each.
 //!
-//! Shape: the poll's state is in `SharedPolls`, because the watches read it there.
+//! The poll's state is in `SharedPolls`, because the watches read it there.
 
 use shoal_protocol::error::RequestError;
 
@@ -9,32 +11,33 @@ use crate::quorum::op::Op;
 use crate::quorum::watch::shared::SharedPollId;
 
 /// Starts a round if none is running, or ends a poll that is not needed any more.
-pub(super) fn tend(cx: &mut TaskContext<'_>, id: SharedPollId) {
-    if let Err(failure) = go_on(cx, id) {
+pub(super) fn advance(cx: &mut TaskContext<'_>, id: SharedPollId) {
+    if let Err(failure) = start_round(cx, id) {
         end(cx, id, failure);
     }
 }
 
+/// Takes the result of a round, starts the next one, and wakes the watches that have waited.
 pub(super) fn on_result(cx: &mut TaskContext<'_>, id: SharedPollId, result: RequestResult) {
     // The poll counts the rows that it keeps.
     cx.reservation.set(0);
-    let outcome = cx.shared_polls.end_round(cx.cluster.now.instant, id, result).and_then(
-        |(waiting, bytes)| {
-            let outcome = go_on(cx, id);
-            cx.steps.extend(waiting.into_iter().map(|watch| TaskStep::Wake {
-                watch,
-                bytes,
-                failure: None,
-            }));
-            outcome
-        },
-    );
-    if let Err(failure) = outcome {
+    let (waiting, bytes) = match cx.shared_polls.end_round(cx.cluster.now.instant, id, result) {
+        Ok(ended) => ended,
+        Err(failure) => return end(cx, id, failure),
+    };
+
+    let started = start_round(cx, id);
+    for watch in waiting {
+        cx.steps.push_back(TaskStep::Wake { watch, bytes, failure: None });
+    }
+    if let Err(failure) = started {
         end(cx, id, failure);
     }
 }
 
-fn go_on(cx: &mut TaskContext<'_>, id: SharedPollId) -> Result<(), Option<RequestError>> {
+/// Starts a round, if one is needed. An error means that the poll must end, with or without a
+/// failure.
+fn start_round(cx: &mut TaskContext<'_>, id: SharedPollId) -> Result<(), Option<RequestError>> {
     if let Some(payer) = cx.shared_polls.account_of(id) {
         cx.client.account = payer;
     }

@@ -1,8 +1,14 @@
 //! Transactions: actions on several consistent keys, of which all happen or none.
 //!
-//! Shape: this file checks the request. `commit` carries out a transaction that writes, and
-//! `snapshot` one that only reads. `recovery` ends those whose coordinator has gone. All three send
-//! their requests in rounds (`round`). On busy keys, the first two wait for a `turn`.
+//! Each key is a Paxos register of its own, and a transaction is a two-phase commit over them. Each
+//! key first stores an *intent*, which locks it. One of the keys, the *anchor*, also stores the
+//! transaction's *record*. The single write that marks the record as committed decides the
+//! transaction, so no decision is lost with the coordinator.
+//!
+//! This file checks the request. `commit` carries out a transaction that writes, and `snapshot` one
+//! that only reads. `recovery` ends those whose coordinator has gone. All three send their requests
+//! in rounds (`round`). On busy keys, the first two wait for a `turn`.
+//!
 //! Source: docs/design/transactions.md#the-coordinator, docs/decisions/0128.
 //! Invariant: the coordinator stores nothing, so its task may end between any two steps.
 
@@ -180,7 +186,8 @@ fn check_consistent(info: &KeyspaceInfo, place: &Place) -> Result<(), RequestErr
     validate::place(info, place).map(drop)
 }
 
-/// Checks that a record in either keyspace survives what the other survives, and is as confined.
+/// Checks that two keyspaces are stored in, and confined to, the same regions. Otherwise the loss
+/// of a region could take the record, while intents elsewhere still depend on it.
 fn check_regions(one: &KeyspaceInfo, other: &KeyspaceInfo) -> Result<(), RequestError> {
     if one.area == other.area {
         return Ok(());
@@ -226,7 +233,7 @@ fn give_up_at(cluster: ClusterView<'_>, client: &Call<()>) -> Instant {
     cluster.now.instant + client.deadline.since(cluster.now.instant) / 10 * 9
 }
 
-/// Returns how long a pending attempt on this key is left alone.
+/// Returns how long others wait for a pending attempt on this key, before they may abort it.
 fn patience(cluster: ClusterView<'_>, place: &Place) -> Duration {
     let info = cluster.keyspaces.get(&place.keyspace);
     intent_patience(
@@ -241,5 +248,6 @@ const fn coordinator_number(cx: &TaskContext<'_>) -> u64 {
 
 /// Returns a number that is far from those of all other nodes, even if their ids are close.
 const fn node_number(cx: &TaskContext<'_>) -> u64 {
+    // Fibonacci hashing: the factor is 2^64 divided by the golden ratio.
     cx.cluster.me.0.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

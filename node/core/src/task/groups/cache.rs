@@ -40,11 +40,15 @@ pub(crate) struct Validity {
 }
 
 impl Validity {
+    /// Returns how much longer the row may allow requests.
     pub(crate) fn left(self, cluster: ClusterView<'_>) -> Duration {
-        let ticked = cluster.now.instant.since(self.began.instant);
-        let dated =
+        let monotonic_age = cluster.now.instant.since(self.began.instant);
+        let wall_age =
             Duration::from_millis(cluster.own_time().wall.0.saturating_sub(self.began.wall.0));
-        let ages = [(ticked, Rule::GroupsAgeByMonotonicClock), (dated, Rule::GroupsAgeByWallClock)];
+        let ages = [
+            (monotonic_age, Rule::GroupsAgeByMonotonicClock),
+            (wall_age, Rule::GroupsAgeByWallClock),
+        ];
         let age = ages.into_iter().filter(|(_, rule)| !rule.is_broken()).map(|(age, _)| age).max();
         self.lifetime.saturating_sub(age.unwrap_or_default())
     }
@@ -99,7 +103,8 @@ const BYTES_MAX: usize = 16 << 20;
 /// Estimated memory of a row without members, and of each member.
 const ROW_BYTES: usize = 1 << 10;
 pub(super) const MEMBER_BYTES: usize = 128;
-/// An expired row still tells which callers were members.
+/// How long a row stays in the cache. An expired row allows nothing, but still tells which callers
+/// were members, and so can pay for the next read.
 const KEPT_FOR: Duration = Duration::from_secs(3_600);
 
 #[cfg(test)]

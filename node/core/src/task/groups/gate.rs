@@ -1,11 +1,20 @@
-//! Decides the requests whose rights depend on a group, and keeps those that must wait for its row.
+//! The *gate*: decides the requests whose rights depend on a group, and keeps those that must wait
+//! for the group's row.
 //!
-//! Shape: a request is checked when it arrives, a read again before its response leaves, and a
-//! watch also while it is idle.
+//! A request is checked when it arrives, a read again before its response leaves, and a watch also
+//! while it is idle. Requests and reads of rows are numbered from one counter, so their numbers
+//! tell which began first.
+//!
 //! Source: docs/design/login.md#checking-a-request.
-//! Invariants: only a row within its `Validity` allows. Only a read that began after the request
-//! arrived denies. A group has one read in flight. The requests of one tenant for one group pass in
-//! the order of their arrival.
+//!
+//! # Invariants
+//!
+//! - A cached row allows requests only within its `Validity`, so the removal of a member takes
+//!   effect everywhere within the policy's `revoke_within`.
+//! - Only a read that began after a request arrived can deny it. An older row may not show that the
+//!   user has just joined, and browsers give a forbidden write up for good.
+//! - A group has one read in flight. The requests of one tenant for one group pass in the order of
+//!   their arrival.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,13 +119,15 @@ impl GroupNeed {
         }
     }
 
+    /// Returns the caller's role in the group, and whether the group is public; `None` if the row
+    /// has no group of the expected kind.
     fn standing<'a>(&self, row: &'a CachedGroup) -> Option<GroupStanding<'a>> {
         let group = row.group.as_ref().filter(|group| group.kind == self.kind)?;
         let role = self.rights.user().and_then(|user| group.role_of(user.id));
         Some(GroupStanding { role, is_public: group.is_public })
     }
 
-    /// Returns when the row allows the action, if it does at all.
+    /// Returns for how long the row allows the action; `None` if it does not.
     fn validity(&self, row: &CachedGroup) -> Option<Validity> {
         let is_allowed = self.rights.allows_with(self.action(), self.standing(row)?);
         is_allowed.then_some(Validity {
@@ -157,6 +168,8 @@ impl GroupGate {
             return false;
         }
 
+        // The caller's role allows only some writes. If the row is older than the request, the
+        // caller may have a better role by now.
         let rights = need.rights.with_groups([(need.kind.as_str(), need.group, standing)]);
         need.permission = Some(rights.permission(request, need.unrestricted()));
         !need.needs_later_read
@@ -185,6 +198,8 @@ impl GroupGate {
         let id = need.group;
         let tenant = account.tenant();
         let deadline = *deadline;
+
+        // A request does not overtake an earlier one of its tenant that still waits.
         let has_earlier = |queue: &GroupQueue| {
             queue.waiting.range((tenant, 0)..(tenant, number)).next().is_some()
         };
@@ -192,6 +207,8 @@ impl GroupGate {
             && !Rule::GatedRequestsKeepOrder.is_broken();
         let verdict = self.verdict(cluster, number).filter(|_| !is_behind);
         match &verdict {
+            // Allowed, but the row is half expired. Read it again now, so that later requests need
+            // not wait.
             Some(Ok(validity)) if validity.left(cluster) <= validity.lifetime / 2 => {}
             Some(_) => return verdict,
             None => {}
@@ -201,7 +218,8 @@ impl GroupGate {
             self.timers.insert((cluster.now.instant, GateTimer::Read(id)));
             GroupQueue::default()
         });
-        // A reader of a published group pays only if no member does.
+        // Choose who is charged for the read: a caller that the last row allows. A mere reader of a
+        // public group pays only if no member does.
         let has_role =
             |group: &Group| need.rights.user().is_some_and(|user| group.role_of(user.id).is_some());
         if let Some(row) = self.cache.get(id).filter(|row| need.validity(row).is_some())
@@ -246,6 +264,8 @@ impl GroupGate {
         number: u64,
     ) -> Option<ReadPayer> {
         let mut queue = self.queues.remove(&id)?;
+        // A member pays if possible, or else the first request that waits. The payer of a failed
+        // read comes last, since its own limits may have been the cause.
         let first = queue
             .waiting
             .keys()
@@ -282,10 +302,13 @@ impl GroupGate {
             .map(|group| self.cache.insert(id, CachedGroup { group, number: read.number, began }))
             .err();
 
+        // Decide the waiting requests. Once one of a tenant stays undecided, that tenant's later
+        // ones wait, too.
         let mut decided = Vec::new();
         let mut blocked = None;
         queue.waiting.retain(|&(tenant, number), _| {
-            // The payer's own limits fail no other tenant.
+            // An error with a time to retry comes from the payer's own limits, and fails no other
+            // tenant. Any other error fails the requests that are older than the read.
             let fails = |error: &RequestError| {
                 if error.retry_after_ms().is_some() {
                     tenant == read.payer
@@ -319,7 +342,8 @@ impl GroupGate {
         decided
     }
 
-    /// Returns what the cached row says about a request, if that counts.
+    /// Returns what the cached row says about a request; `None` if the row is missing, or too old
+    /// to allow or deny it.
     fn verdict(&self, cluster: ClusterView<'_>, number: u64) -> Option<GateVerdict> {
         let need = &self.requests.get(&number)?.need;
         let row = self
@@ -383,5 +407,6 @@ impl GroupGate {
     }
 }
 
-/// While a row is being renewed, its watches are checked so often in one lifetime.
+/// While a row is being renewed, its watches are checked at intervals of its lifetime divided by
+/// this.
 const CHECKS_COUNT: u32 = 10;

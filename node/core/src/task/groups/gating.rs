@@ -26,14 +26,28 @@ pub(crate) struct Gated {
     stage: GateStage,
 }
 
+/// How far a gated request has come.
+///
+/// ```text
+///             allowed             a write: respond
+///  Arrived -----------> Running   a read:  ---> Leaving ---> checked again, then respond
+///     |
+///     +---> Watching    a watch; its rows go through `Leaving`, too
+///     +---> Tentative   a restricted write; if it is refused, back to `Arrived`
+/// ```
 #[derive(Debug)]
 enum GateStage {
+    /// The request waits for the group's verdict.
     Arrived(Box<DataRequest>),
+    /// The request was allowed, and has started.
     Running,
     /// It runs under the restrictions of a row that is older than the request, so a refusal is not
     /// final.
     Tentative(Box<DataRequest>),
+    /// The request is a watch, and is checked again from time to time.
     Watching,
+    /// The response has rows, and waits for a second check: the caller may have been removed
+    /// meanwhile.
     Leaving(Box<RequestResult>),
 }
 
@@ -74,6 +88,7 @@ impl Gated {
             std::mem::replace(&mut self.stage, GateStage::Running)
             && let Some(GatedRequest { need, .. }) = cx.gate.requests.get_mut(&cx.id.0)
         {
+            // The refusal rests on an old row. Try again with one that is read now.
             need.needs_later_read = true;
             self.stage = GateStage::Arrived(request);
             cx.reservation.set(OP_BYTES);
@@ -92,19 +107,21 @@ impl Gated {
         }
     }
 
+    /// Acts on the gate's verdict.
     pub(crate) fn follow(&mut self, cx: &mut TaskContext<'_>, verdict: GateVerdict) {
         let Some(GatedRequest { need, .. }) = cx.gate.requests.get_mut(&cx.id.0) else { return };
         match (std::mem::replace(&mut self.stage, GateStage::Running), verdict) {
             (stage @ (GateStage::Running | GateStage::Tentative(_)), _) => self.stage = stage,
             (GateStage::Arrived(request), Ok(_)) => self.pass(cx, *request),
-            // A grant of the issuer holds even if the group does not exist.
+            // The group forbids it, but the caller may have a grant that does not depend on the
+            // group.
             (GateStage::Arrived(request), Err(RequestError::Forbidden { .. }))
                 if need.rights.permit(Action { right: Right::Create, ..need.action() }).is_ok() =>
             {
                 self.pass(cx, *request);
             }
-            // This right comes last, because a write must be decoded to tell whether it is a
-            // delete.
+            // The caller may still have the right to delete. That is tried last, because a write
+            // must be decoded to tell whether it is a delete.
             (GateStage::Arrived(request), Err(RequestError::Forbidden { .. }))
                 if need.rights.as_delete(&request, need.action()).is_some() =>
             {
@@ -179,6 +196,8 @@ pub(crate) fn need_of(cluster: ClusterView<'_>, call: &Call) -> Option<GroupNeed
     let mut action = Action::of(&call.request, &keyspace.name);
     validate::names(action.collection.unwrap_or_default(), action.key.unwrap_or_default()).ok()?;
     let mut verdict = call.rights.decide(action);
+
+    // Without the full right to write, try the weaker ones: a restricted write, then a delete.
     if action.right == Right::Write && verdict != Verdict::Allowed {
         action.right = Right::Create;
         verdict = call.rights.decide_by_roles(action);

@@ -1,10 +1,19 @@
-//! One request about groups, as a series of reads and proposals in the keyspace `access`.
+//! One request about groups, as a series of reads and conditional writes in the keyspace `access`.
 //!
-//! Shape: a change reads the group, notes it in the user's row if the user joins, and proposes.
-//! `Mine` reads the user's row, then each group in it, and prunes the row.
+//! A group's row lists its members, and is the truth. Each user also has a row with *notes* of the
+//! groups that the user may be in, so that these can be listed. The two rows are not changed
+//! atomically. So a user who joins gets the note first, and the listing (`Mine`) checks each noted
+//! group, and prunes the notes that turn out wrong.
+//!
+//! ```text
+//!  Show:            Showing ---> respond
+//!  Create, Change:  Trying ----> Writing (the note, then the group) ---> respond
+//!  Mine:            Listing ---> Confirming ---> Writing (the pruning) ---> respond
+//! ```
+//!
 //! Source: docs/design/login.md#groups.
 //! Invariants: the row of a member names the group. A caller without a role or an invitation writes
-//! nothing.
+//! nothing, so outsiders cannot fill or slow down a group's row.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -54,11 +63,15 @@ struct RowRequest {
 /// The response that a task waits for.
 #[derive(Debug)]
 enum TaskStage {
+    /// The group's row, to show it.
     Showing,
+    /// The group's row, to try the change on it before anything is written.
     Trying(PlannedChange),
     /// The first of these writes is in flight.
     Writing(VecDeque<RowRequest>, GroupResponse),
+    /// The user's row.
     Listing(UserId),
+    /// The rows of the groups that it names.
     Confirming(ListedGroups),
     Ended,
 }
@@ -205,8 +218,8 @@ impl GroupTask {
         Ok(())
     }
 
-    /// Tries a change on the row as it was read, and begins its writes. Even a refused proposal
-    /// would store its outcome.
+    /// Tries a change on the row as it was read, and begins its writes only if it succeeds there. A
+    /// proposal would write to the row even if it were refused, to store that outcome.
     fn try_change(
         &mut self,
         cx: &mut TaskContext<'_>,
@@ -242,6 +255,9 @@ impl GroupTask {
         } else {
             self.by.filter(|_| note.is_some()).and_then(|by| after.membership(id, by))
         };
+
+        // A repeated join, or a request of a non-administrator that leaves its role as it is, needs
+        // no write to the group.
         let keeps_role = self.by.is_some_and(|by| before.role_of(by) == after.role_of(by));
         let changes_nothing = keeps_role && (note.is_some() || !before.is_administered_by(self.by));
         let write = |key, change| RowRequest { key, change: Some(change), ..RowRequest::default() };
@@ -378,7 +394,8 @@ impl ListedGroups {
     }
 }
 
-/// Reads of one `Mine` at a time. Guess: all groups of a usual user.
+/// Reads of one `Mine` at a time. Guess: all groups of a usual user. Fewer take more round trips;
+/// more let one request crowd out others.
 const READS_IN_FLIGHT: usize = 32;
 /// How long a user's row keeps a group that denies the user, in ms. The change of the group may
 /// still be in flight.

@@ -1,11 +1,32 @@
-//! Two-phase commit, as its coordinator sees it: begin, prepare, commit, resolve, respond, finish.
+//! Two-phase commit, as its coordinator sees it.
 //!
-//! Shape: the anchor is prepared by the step that begins the record, and resolved by the one that
-//! commits it. On busy keys, the transaction first waits for its turn (`queueing`).
+//! ```text
+//!  New ---> WaitingForTurn       only on busy keys (`queueing`)
+//!   |            |
+//!   v            v
+//!  Beginning                     create the record as pending, and prepare the anchor
+//!   v
+//!  Preparing ---> Closing        a condition is unmet, or a step has failed: refuse or abort
+//!   v                            (otherwise each key now has an intent)
+//!  Committing                    mark the record as committed: the commit point
+//!   v
+//!  Resolving                     apply the other keys' intents; then close the record
+//!   v
+//!  Reading                       only if values of gets are missing
+//! ```
+//!
+//! One pass from `Beginning` to `Committing` is an *attempt*. Another request can abort it while it
+//! is pending; the task then begins a new one. Each step on the anchor returns the record, and
+//! `follow_record` continues from whatever that says.
+//!
 //! Source: docs/design/transactions.md#the-coordinator.
-//! Invariants: each outcome comes from the record, because another node may work on a repetition.
-//! Only the task that has begun an attempt commits it. While the transaction may have taken effect,
-//! each error is `unknown`.
+//!
+//! # Invariants
+//!
+//! - Each outcome comes from the record. The client may have repeated the transaction at another
+//!   node, and both must report the same.
+//! - Only the task that has begun an attempt commits it.
+//! - While the transaction may have taken effect, each error is `unknown`.
 
 mod queueing;
 
@@ -41,31 +62,38 @@ pub(crate) struct TwoPhaseCommit {
     anchor: Place,
     /// The position of the anchor among the actions.
     anchor_index: usize,
+    /// A hash of the actions. It shows if an idempotency key is reused for another transaction.
     digest: u32,
     queueing: Queueing,
-    /// The same in all attempts, so that the transaction becomes the oldest in the end.
+    /// The age by which conflicts are decided: the older transaction wins. It is the same in all
+    /// attempts, so that the transaction becomes the oldest in the end.
     arrived: Stamp,
     give_up_at: Instant,
-    /// When this task's last attempt sent its `Prepare` steps, and twice the time that the last
-    /// aborted one took from there.
+    /// When this task's last attempt sent its `Prepare` steps.
     attempt_began: Instant,
+    /// How long the next attempt asks others to wait before they abort it: twice the time that the
+    /// last aborted one took. So a slow transaction gets through in the end.
     blocking_timeout: Duration,
+    /// How many more refused idempotency keys may be replaced; see `crate::task::restamping`.
     stamps_left: u32,
     stage: CommitStage,
     round: StepRound,
     /// The intent and the result of each action that this task's last attempt has prepared.
     prepared: BTreeMap<usize, (Version, ActionResult)>,
+    /// Whether any attempt, also of another coordinator, may have committed.
     may_have_committed: bool,
     /// The bytes of the request, once the client's connection no longer counts them.
     request_bytes: usize,
 }
 
+/// What the task waits for. The header of this module has the diagram.
 #[derive(Debug)]
 enum CommitStage {
     New,
     WaitingForTurn,
     /// With the pending attempt of another coordinator, and the time at which it is overdue.
     Beginning(Option<(AttemptId, Instant)>),
+    /// With the actions whose conditions have failed so far.
     Preparing(AttemptId, Vec<UnmetAction>),
     Committing(AttemptId),
     /// Refusing or aborting. The client gets this error unless the record has an outcome.
@@ -148,7 +176,8 @@ impl TwoPhaseCommit {
             return self.begin(cx, awaited);
         }
 
-        // A backup can end its pause early. Snapshots do not disturb it.
+        // Wait while a backup has paused new transactions. It can end the pause early, so check
+        // again soon. A transaction that only reads does not disturb it.
         let ends = self
             .transaction
             .actions
@@ -156,11 +185,11 @@ impl TwoPhaseCommit {
             .filter_map(|action| cx.pauses.end(now, action.place.keyspace));
         match ends.max().filter(|_| !self.transaction.is_read_only()) {
             None => self.queue_or_begin(cx),
-            Some(_) if self.give_up_at <= now + LOOK_EVERY => {
+            Some(_) if self.give_up_at <= now + POLL_PERIOD => {
                 self.fail(cx, RequestError::overloaded(Resource::Requests))
             }
             Some(end) => {
-                cx.sleep_until(end.min(now + LOOK_EVERY));
+                cx.sleep_until(end.min(now + POLL_PERIOD));
                 None
             }
         }
@@ -180,7 +209,7 @@ impl TwoPhaseCommit {
             return self.prepare(cx, *attempt, action);
         }
         if let Some(response) = &response
-            && let Err(error) = self.note(cx, index, response)
+            && let Err(error) = self.note_response(cx, index, response)
         {
             self.round.fail(error);
         }
@@ -196,7 +225,7 @@ impl TwoPhaseCommit {
             (CommitStage::Reading(results), Ok(())) => Some(Ok(Ok(results))),
             (CommitStage::Closing(error), Err(_)) if is_lasting(&error) => self.fail(cx, error),
             (stage, ended) => match ended.and_then(|()| record_in(response)) {
-                Ok(record) => self.follow(cx, stage, record),
+                Ok(record) => self.follow_record(cx, stage, record),
                 Err(error) => self.fail(cx, error),
             },
         }
@@ -297,7 +326,7 @@ impl TwoPhaseCommit {
     }
 
     /// Keeps what a `Prepare` or a read has found for the action at `index`.
-    fn note(
+    fn note_response(
         &mut self,
         cx: &mut TaskContext<'_>,
         index: usize,
@@ -389,7 +418,7 @@ impl TwoPhaseCommit {
     }
 
     /// Goes on as the record says, after the step of `stage`.
-    fn follow(
+    fn follow_record(
         &mut self,
         cx: &mut TaskContext<'_>,
         stage: CommitStage,
@@ -399,6 +428,7 @@ impl TwoPhaseCommit {
         if let CommitStage::Committing(own) = stage
             && !matches!(record, Some(RecordState::Committed { attempt, .. }) if attempt == own)
         {
+            // The commit has not taken effect under this attempt, so its intents are useless.
             self.blocking_timeout = 2 * now.since(self.attempt_began);
             self.drop_intents(cx);
         }
@@ -429,7 +459,8 @@ impl TwoPhaseCommit {
         }
     }
 
-    /// Returns whether a record can be about these actions. A client can make two digests collide.
+    /// Returns whether a record can be about these actions. Equal digests do not prove that,
+    /// because a client can make them collide.
     fn fits(&self, record: &RecordState) -> bool {
         let count = self.transaction.actions.len();
         match record {
@@ -453,20 +484,21 @@ impl TwoPhaseCommit {
     ) -> TransactionEnd {
         let now = cx.cluster.now.instant;
         self.may_have_committed = true;
-        if self.give_up_at <= now + LOOK_EVERY {
+        if self.give_up_at <= now + POLL_PERIOD {
             return Some(Err(UNKNOWN));
         }
         let known = known.filter(|(earlier, _)| *earlier == attempt);
-        // A client also repeats a transaction that is only slow.
+        // The other coordinator may only be slow, not dead. So a large transaction gets more time.
         let size = self.transaction.actions.len() / ACTIONS_PER_PATIENCE
             + self.transaction.written_bytes() / BYTES_PER_PATIENCE;
         let wait = Duration::from_millis(timeouts.blocking_ms)
             .max(patience(cx.cluster, &self.anchor) * (1 + size as u32));
         self.stage = CommitStage::Beginning(known.or(Some((attempt, now + wait))));
-        cx.sleep_until(now + LOOK_EVERY);
+        cx.sleep_until(now + POLL_PERIOD);
         None
     }
 
+    /// Applies the intents of a committed transaction.
     fn resolve(
         &mut self,
         cx: &mut TaskContext<'_>,
@@ -490,8 +522,9 @@ impl TwoPhaseCommit {
             return self.finish(cx, attempt, results);
         }
 
-        // The steps of the next transaction can wait for these at the proposers. A client that has
-        // taken a turn reads first, and would have to settle the intents.
+        // End the turn early: the steps of the next transaction can queue behind these at the
+        // proposers. That does not hold for the turn of a client, whose successor reads first and
+        // would have to settle the intents itself.
         if self.queueing.policy == TurnPolicy::IfBusy && self.transaction.turn.is_none() {
             self.end_turn(cx);
         }
@@ -587,10 +620,12 @@ impl TwoPhaseCommit {
 }
 
 const UNKNOWN: RequestError = RequestError::Unknown { acked: 0, needed: 1 };
-/// Time between two looks at a backup's pause, or at the attempt of another coordinator. Guess: a
-/// few transactions.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// A repetition waits once more for so many actions, and for so many bytes. Guess: a proposer needs
-/// a few rounds for them.
+/// Time between two checks of a backup's pause, or of the attempt of another coordinator. Guess:
+/// the time of a few transactions. A shorter one adds rounds on the anchor; a longer one adds
+/// latency.
+const POLL_PERIOD: Duration = Duration::from_millis(50);
+/// The wait for another coordinator's attempt grows by its base value for so many actions, and for
+/// so many bytes. Guess: a proposer needs a few rounds for them. Larger values would abort more
+/// slow attempts; smaller ones wait longer for dead coordinators.
 const ACTIONS_PER_PATIENCE: usize = 32;
 const BYTES_PER_PATIENCE: usize = 1 << 20;

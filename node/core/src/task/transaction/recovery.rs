@@ -1,4 +1,5 @@
-//! Recovery: ends the transactions that a sweep has found in one key, if their coordinators do not.
+//! Recovery: ends the open transactions that the store's background sweep has found in one key.
+//! Their coordinators may have died, and no other request may ever meet their intents.
 //!
 //! Shape: the task waits, and then takes one attempt after the other. It reads the record, and
 //! aborts the attempt if that is pending after its coordinator's deadline. Then it resolves the
@@ -38,9 +39,13 @@ struct OpenAttempt {
 
 #[derive(Clone, Copy, Debug)]
 enum RecoveryStage {
+    /// A step on the anchor is in flight, which returns the record.
     AskingRecord,
+    /// The coordinator is given time to end the attempt itself.
     Sleeping,
+    /// The intents of a committed attempt are being applied.
     Resolving(AttemptId),
+    /// After this step, the task turns to the next attempt.
     LastStep,
 }
 
@@ -99,8 +104,8 @@ impl TransactionRecovery {
         let Some(ended) = self.round.end() else { return };
         match self.stage {
             RecoveryStage::AskingRecord => match ended.and_then(|()| record_in(response)) {
-                Ok(record) => self.follow(cx, record),
-                Err(error) if is_dropped(cx, &error) => self.follow(cx, None),
+                Ok(record) => self.follow_record(cx, record),
+                Err(error) if is_dropped(cx, &error) => self.follow_record(cx, None),
                 Err(error) => {
                     tracing::debug!(%error, "cannot reach the record of an open transaction")
                 }
@@ -117,7 +122,8 @@ impl TransactionRecovery {
         }
     }
 
-    fn follow(&mut self, cx: &mut TaskContext<'_>, record: Option<RecordState>) {
+    /// Takes the next step for the current attempt, as its record says.
+    fn follow_record(&mut self, cx: &mut TaskContext<'_>, record: Option<RecordState>) {
         let Some(open) = self.attempts.last() else { return };
         if let Some(RecordState::Pending { attempt, timeouts, .. }) = record
             && attempt == open.attempt
@@ -135,8 +141,8 @@ impl TransactionRecovery {
             let step = TransactionStep::Resolve { intent: intent.version, commits };
             self.send(cx, step, RecoveryStage::LastStep);
         } else if let Some(RecordState::Committed { attempt, keys }) = record {
-            // A proposer writes large values one after the other, and the next recovery would begin
-            // with the first again.
+            // Allow time for each key. A proposer writes large values one after the other, and
+            // after a timeout the next recovery would begin with the first key again.
             cx.client.deadline =
                 cx.client.deadline + patience(cx.cluster, &self.place) * keys.len() as u32;
             self.round.resolve(cx, &self.place, open.idempotency_key, &keys);
@@ -159,6 +165,6 @@ impl TransactionRecovery {
     }
 }
 
-/// Before each look at a record, recovery waits so many times as long as a blocked writer. Most
+/// Before each read of a record, recovery waits so many times as long as a blocked writer. Most
 /// transactions end by then.
 const PATIENCE_FACTOR: u32 = 3;

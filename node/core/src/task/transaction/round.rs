@@ -1,5 +1,5 @@
-//! A round: requests of a transaction that run in parallel. Those that fail for a passing reason
-//! are repeated.
+//! A round: requests of a transaction that run in parallel. Those that fail with a retryable error
+//! are repeated, with exponential backoff.
 //!
 //! Invariant: a round ends only after all its requests, so none of its results or timers reaches
 //! the next round.
@@ -75,8 +75,9 @@ impl StepRound {
             return None;
         }
 
-        // Before the commit, an early error frees the other keys, and lets the client try another
-        // node. An overload may come from this very round.
+        // Before the commit, it is better to fail soon: that frees the other keys, and lets the
+        // client try another node. From the commit on, steps are repeated until the deadline. So
+        // are those refused for overload, which this very round may have caused.
         let is_worth_repeating = self.repeats_count < REPEATS_COUNT_MAX
             || is_resolve
             || matches!(step, Some(TransactionStep::Commit { .. }))
@@ -186,9 +187,11 @@ pub(super) fn is_dropped(cx: &TaskContext<'_>, error: &RequestError) -> bool {
 
 /// The index of the requests whose results are ignored.
 pub(crate) const UNAWAITED: usize = usize::MAX;
-/// The delay before the first repetition. Guess: a few rounds of a proposer.
+/// The delay before the first repetition. Guess: a few rounds of a proposer. A shorter one adds
+/// load to a proposer in trouble; a longer one keeps keys locked for longer.
 const FIRST_DELAY: Duration = Duration::from_millis(10);
-/// The delay doubles so often, which keeps it well below the patience of other requests.
+/// Most doublings of the delay. It must stay well below the time after which other requests abort
+/// the attempt.
 const DOUBLINGS_COUNT_MAX: u32 = 5;
 /// Repetitions of a request that may fail early. Each one has tried all proposers.
 const REPEATS_COUNT_MAX: u32 = 3;

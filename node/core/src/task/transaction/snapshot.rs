@@ -1,9 +1,9 @@
 //! A snapshot: reads all keys until two passes in a row find the same versions. Their values
 //! existed together between the passes.
 //!
-//! Shape: if the keys keep changing, the snapshot tries once to hold their writers off, by a
-//! two-phase commit of its own. Callers that may only read share a tenth of each key's time for
-//! that.
+//! That writes nothing, but never ends if the keys keep changing. So after a few passes, the
+//! snapshot tries once to lock them, by a two-phase commit of its own. Callers that may only read
+//! can lock a key for a tenth of the time at most, so that they cannot stop its writers.
 //! Source: docs/design/transactions.md#snapshots; the double collect of Afek et al. (1993), "Atomic
 //! snapshots of shared memory".
 //! Invariant: a pass begins after all reads of the one before it have ended.
@@ -38,6 +38,7 @@ pub(crate) struct SnapshotRead {
     reads: Vec<SnapshotKey>,
     /// The versions of the pass before it.
     versions: Vec<Version>,
+    /// The two-phase commit, while it runs.
     locking: Option<TwoPhaseCommit>,
     /// The results of the two-phase commit, while a last pass checks the caller's rights again.
     unconfirmed: Option<Vec<ActionResult>>,
@@ -150,6 +151,7 @@ impl SnapshotRead {
         Ok(())
     }
 
+    /// Ends the snapshot if this pass agrees with the last one. Otherwise tries again.
     fn end_pass(&mut self, cx: &mut TaskContext<'_>) -> TransactionEnd {
         if let Some(results) = self.unconfirmed.take() {
             return Some(Ok(Ok(results)));
@@ -187,8 +189,9 @@ impl SnapshotRead {
         self.try_again(cx)
     }
 
-    /// Ends with the results of the two-phase commit if it has all values. Reads find any other
-    /// outcome themselves, and are refused neither for a lease nor for a quota.
+    /// Ends with the results of the two-phase commit if it has all values. After any other outcome,
+    /// goes back to plain reads. They find an unmet check themselves, and are refused neither for a
+    /// lease nor for a quota.
     fn end_locking(
         &mut self,
         cx: &mut TaskContext<'_>,
@@ -246,7 +249,9 @@ fn own_idempotency_key(cx: &TaskContext<'_>) -> IdempotencyKey {
 
 /// With fewer slots, concurrent snapshots would more often need a second idempotency key.
 const SLOTS_COUNT: u64 = 17;
-/// Guess: so many passes cost less than a two-phase commit.
+/// Passes before the keys are locked. Guess: so many cost less than a two-phase commit. With fewer,
+/// snapshots block writers more often; with more, those of busy keys take longer.
 const PASSES_BEFORE_LOCKING: u32 = 3;
-/// This allows about a hundred passes in five seconds.
+/// The pause between late passes grows by this for each pass. That allows about a hundred passes in
+/// five seconds.
 const DELAY_PER_PASS: Duration = Duration::from_millis(2);

@@ -1,5 +1,7 @@
-//! A turn on busy keys, as a coordinator sees it: for a transaction before it begins, or for a
-//! client that has lost a conflict and is about to read again.
+//! A *turn* is the right to use some busy keys next. It keeps transactions from aborting each
+//! other; no guarantee rests on it. This is the coordinator's side. It takes a turn for a
+//! transaction before that begins, or for a client that has lost a conflict and is about to read
+//! again.
 //!
 //! Shape: each keyspace has its turns at the proposer of one fixed key. A turn on several keyspaces
 //! asks them in the order of their ids, so that no two turns wait for each other.
@@ -102,7 +104,8 @@ impl Turn {
         }
     }
 
-    /// Lets the next ones have their turns. If this is lost, the turn lapses.
+    /// Ends the turn at each queue that has granted it. If that message is lost, the turn times
+    /// out.
     pub(super) fn end(&mut self, cx: &mut TaskContext<'_>) {
         for (place, _) in &self.queues[..std::mem::take(&mut self.granted_count)] {
             send_unawaited(cx, place, self.id, TransactionStep::Turn(TurnStep::End));
@@ -197,5 +200,5 @@ fn queue_place(cluster: ClusterView<'_>, keyspace: KeyspaceId) -> Place {
     Place { keyspace, collection, key: name }
 }
 
-/// With less time than this, a request for a turn would only be on its way.
+/// With less time left than this, another request for a turn would not even get its response.
 const WAIT_MIN: Duration = Duration::from_millis(20);

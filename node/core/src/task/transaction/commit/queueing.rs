@@ -1,7 +1,8 @@
 //! The wait of a two-phase commit for its turn, if its keys are busy.
 //!
 //! Source: docs/design/transactions.md#turns.
-//! Invariant: only a reader needs its turn. Any other transaction may begin without one.
+//! Invariant: only the snapshot of a caller that may not write needs its turn, which limits how
+//! long it blocks writers. Any other transaction may begin without one.
 
 use shoal_protocol::address::Place;
 use shoal_protocol::error::RequestError;
@@ -101,7 +102,8 @@ impl TwoPhaseCommit {
             // A snapshot has no outcome to record.
             TurnProgress::TimedOut => Some(Err(RequestError::Conflict)),
             TurnProgress::Failed(error) if *policy == TurnPolicy::AsReader => Some(Err(error)),
-            // Without a turn, wound-wait decides. A backup may have asked for a pause meanwhile.
+            // Go ahead even without a turn: conflicts are then decided by age, at the keys. Start
+            // from `New`, because a backup may have asked for a pause meanwhile.
             TurnProgress::Granted | TurnProgress::Failed(_) => {
                 self.stage = CommitStage::New;
                 self.send_due(cx)
