@@ -1,13 +1,28 @@
 //! Admission control: limits the memory that a node uses for its clients, and the share of each
 //! client.
 //!
-//! Shape: a `Budget` counts the bytes held for all clients: requests, responses of replicas, and
+//! Work is charged to a *tenant*, which has two levels. The *credential* is a token, a signing key
+//! or a login provider. The *subject* is one user of it; a plain token has none.
+//!
+//! A `Budget` counts the bytes that are held for all clients: requests, responses of replicas, and
 //! responses that clients have not read yet. Each tenant has an `Account` in it. A `Reservation`
-//! counts the bytes of one request or connection. It travels with the data and releases the bytes
-//! when it is dropped, also after an error. `shares` has the rule by which tenants divide a pool,
-//! and `usage` counts what each credential uses. Units: bytes. `cpu` shares the time of the event
-//! loop, and `watches` limits its watches.
-//! Invariant: the counters equal the sums of the existing reservations.
+//! counts the bytes of one request or connection.
+//!
+//! The parts:
+//!
+//! - `shares`: the rule by which tenants divide memory and other pools.
+//! - `fair_queue`: the order in which waiting work is served. `cpu` applies it to the time of the
+//!   event loop, and `link_queue` to the connections between nodes.
+//! - `buckets`: rate limits.
+//! - `usage`: what each credential uses, and its quotas. `watches`: the limit on watches.
+//!
+//! # Invariants
+//!
+//! - Everything that is kept for a client carries a `Reservation`, which returns its bytes when it
+//!   is dropped. So no path, not even that of an error, can leak them.
+//! - The counters equal the sums of the existing reservations (checked by `invariants`).
+//!
+//! Units: bytes. Source: docs/design/admission.md.
 
 mod buckets;
 mod cpu;
@@ -51,7 +66,7 @@ struct BudgetCounters {
     /// never refused, so that can happen.
     excess: AtomicUsize,
     watches_count: AtomicUsize,
-    /// The accounts in which one reservation has an overdraft.
+    /// The accounts in which one reservation exceeds the capacity; see `Reservation::overdraw_to`.
     overdrawn: Mutex<BTreeSet<Tenant>>,
     accounts: Mutex<BTreeMap<Tenant, Weak<Balance>>>,
     credentials: Mutex<BTreeMap<u64, Arc<CredentialAccount>>>,
@@ -101,15 +116,14 @@ impl Drop for CountedRequest {
 impl Budget {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        let (held, excess, watches_count, overdrawn, accounts, credentials) = Default::default();
         Self(Arc::new(BudgetCounters {
             bytes_max,
-            held,
-            excess,
-            watches_count,
-            overdrawn,
-            accounts,
-            credentials,
+            held: AtomicUsize::default(),
+            excess: AtomicUsize::default(),
+            watches_count: AtomicUsize::default(),
+            overdrawn: Mutex::default(),
+            accounts: Mutex::default(),
+            credentials: Mutex::default(),
         }))
     }
 
@@ -121,6 +135,9 @@ impl Budget {
         if let Some(balance) = accounts.get(&tenant).and_then(Weak::upgrade) {
             return Account(balance);
         }
+
+        // Remove the accounts that are no longer used, but only when the table has doubled, so that
+        // the search is rare.
         if accounts.len() >= ACCOUNTS_COUNT_MIN && accounts.len().is_power_of_two() {
             accounts.retain(|_, balance| balance.strong_count() > 0);
             lock(&self.0.credentials).retain(|_, credential| credential.is_needed());
@@ -325,16 +342,15 @@ impl Reservation {
             return;
         }
 
-        // Each level passes on the part of the change that is within its limit.
+        // Add the change to the tenant, then to its credential. Each level passes on only the part
+        // that is within its limit. What is left over is the excess, which `has_capacity` does not
+        // hold against other tenants.
         let add = |counter: &AtomicUsize, more: usize, max: usize| {
             let before = counter.fetch_add(more, Relaxed);
             before.wrapping_add(more).min(max).wrapping_sub(before.min(max))
         };
-        let within = add(
-            &credential.held,
-            add(own, more, budget.bytes_max),
-            credential_max(budget.bytes_max),
-        );
+        let within_tenant = add(own, more, budget.bytes_max);
+        let within = add(&credential.held, within_tenant, credential_max(budget.bytes_max));
         budget.held.fetch_add(more, Relaxed);
         if within != more {
             budget.excess.fetch_add(more.wrapping_sub(within), Relaxed);
@@ -356,17 +372,19 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The least time for which a request to another node counts without a response. Otherwise a client
-/// with short deadlines would free its share while the work goes on. Guess: a slow link or disk
-/// carries a share in this time.
+/// The least time for which a request to another node counts against its tenant without a response.
+/// Otherwise a client with short deadlines would free its share while the work goes on. Guess: a
+/// slow link or disk carries a share in this time. With less, such a client could exceed its share;
+/// with more, lost requests would block the share longer.
 pub(crate) const RESPONSE_WITHIN: Duration = Duration::from_secs(1);
-/// Time between two looks at a coordinator's waiting requests. A search of ten thousand takes far
+/// Time between two searches of a coordinator's waiting requests. Searching ten thousand takes far
 /// less.
 pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(10);
 /// The memory of an open request between nodes that has the longest names and no content.
 pub(crate) const PEER_REQUEST_BYTES: usize = 4 << 10;
 /// Requests and responses up to this size never wait for larger ones. Guess: more than most objects
-/// have.
+/// have. With less, more reads would need a round trip to ask for the size first; with more, each
+/// read would reserve more of a link, so fewer could be in flight.
 pub(crate) const MEDIUM_BYTES: u32 = 32 << 10;
 /// An excess that is allowed however small the limit is: two of the largest responses.
 const EXCESS_BYTES_MIN: usize = 32 << 20;
@@ -376,7 +394,8 @@ const OVERDRAFT_BYTES: usize = 6 * RESPONSE_BYTES_MAX;
 const OVERDRAFTS_COUNT_MIN: usize = 2;
 /// Ended accounts are removed only above this number.
 const ACCOUNTS_COUNT_MIN: usize = 1_024;
-/// Limits for one response on nodes with little and with enough memory; estimates.
+/// The bounds of `Budget::response_bytes_max`. Both are estimates: smaller responses make a scan
+/// take more round trips, and larger ones let fewer clients read at a time.
 const RESPONSE_BYTES_MIN: usize = 64 << 10;
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 

@@ -1,11 +1,16 @@
-//! Reports for operators: the status and metrics of this node, and the responses of all nodes side
-//! by side.
+//! Reports for operators: the status and metrics of this node, and the reports of all nodes side by
+//! side.
 //!
-//! Shape: `Gatherings` turns a client's request into a peer request to every node that can be
-//! reached, this one included. The client gets the responses when all have arrived, or after half
-//! the time to its deadline. All other reports are pure functions of an `OperatorView` or a
-//! `ReportView`.
-//! Invariant: a node that did not respond is listed without a response, never left out.
+//! Most reports are pure functions of a read-only view of this node (`OperatorView`, `ReportView`).
+//! Some need every node. For those, `ReportCollector` sends a request about one `Topic` to each
+//! node that can be reached, this one included. The client gets the combined responses when all
+//! have arrived, or after half the time to its deadline.
+//!
+//! # Invariants
+//!
+//! - Reports only read the other modules, so looking at a cluster does not change it.
+//! - A node that did not respond is listed without a response, never left out. Those are the nodes
+//!   that an operator looks for.
 
 mod collections;
 mod explain;
@@ -42,11 +47,13 @@ pub(crate) use self::view::{
 use crate::admission::Audit;
 use crate::admission::{Reservation, TenantBuckets};
 
-/// Requests that wait for the responses of nodes. `T` is the caller's name for a request.
+/// The requests of clients that wait for the reports of all nodes. `T` is the caller's name for a
+/// request.
 #[derive(Debug)]
-pub(crate) struct Gatherings<T> {
-    open: Vec<Gathering<T>>,
+pub(crate) struct ReportCollector<T> {
+    open: Vec<PendingReport<T>>,
     key_reads: KeyReads,
+    /// Limits how often a tenant can make all members confirm a status.
     confirmations: TenantBuckets,
     /// The number of the last request to a node.
     requests_count: u64,
@@ -54,10 +61,11 @@ pub(crate) struct Gatherings<T> {
 
 #[derive(Debug)]
 pub(crate) enum Input<T> {
-    /// The time of `Gatherings::next_deadline` has come, or the peer requests of a new request were
+    /// The time of `ReportCollector::next_deadline` has come, or the peer requests of a new request
+    /// were
     /// sent.
     Tick,
-    Gather(GatherRequest<T>),
+    Collect(ReportRequest<T>),
     Response {
         from: NodeId,
         number: u64,
@@ -77,7 +85,7 @@ pub(crate) enum Effect<T> {
 
 /// A client's request to ask all nodes about a topic.
 #[derive(Debug)]
-pub(crate) struct GatherRequest<T> {
+pub(crate) struct ReportRequest<T> {
     pub(crate) tag: T,
     pub(crate) deadline: Instant,
     pub(crate) topic: Topic,
@@ -86,15 +94,16 @@ pub(crate) struct GatherRequest<T> {
     pub(crate) reservation: Option<Reservation>,
 }
 
+/// One request, with the responses so far.
 #[derive(Debug)]
-struct Gathering<T> {
-    request: GatherRequest<T>,
+struct PendingReport<T> {
+    request: ReportRequest<T>,
     until: Instant,
     waiting: SortedMap<u64, Respondent>,
     responses: Responses,
 }
 
-impl<T> Gatherings<T> {
+impl<T> ReportCollector<T> {
     pub(crate) const fn new() -> Self {
         Self {
             open: Vec::new(),
@@ -114,14 +123,14 @@ impl<T> Gatherings<T> {
     ) {
         match input {
             Input::Tick => {}
-            Input::Gather(request) => return self.gather(now, view, request, out),
+            Input::Collect(request) => return self.collect_reports(now, view, request, out),
             Input::Response { from, number, response } => self.on_response(from, number, response),
             Input::PeerDown(node) => self.lose(node),
         }
 
         // Respond to the requests that have all responses, or have waited long enough.
         for done in self.open.extract_if(.., |open| open.waiting.is_empty() || open.until <= now) {
-            let GatherRequest { tag, topic, reservation, .. } = done.request;
+            let ReportRequest { tag, topic, reservation, .. } = done.request;
             out.push(Effect::Respond {
                 to: tag,
                 response: view.combine(&topic, &done.responses),
@@ -131,7 +140,7 @@ impl<T> Gatherings<T> {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.open.iter().map(|gathering| gathering.until).min()
+        self.open.iter().map(|pending| pending.until).min()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -157,14 +166,15 @@ impl<T> Gatherings<T> {
 
     /// Drops the requests of clients that have gone.
     pub(crate) fn forget(&mut self, is_gone: impl Fn(&T) -> bool) {
-        self.open.retain(|gathering| !is_gone(&gathering.request.tag));
+        self.open.retain(|pending| !is_gone(&pending.request.tag));
     }
 
-    fn gather(
+    /// Sends the requests for a new report.
+    fn collect_reports(
         &mut self,
         now: Instant,
         view: &OperatorView<'_>,
-        request: GatherRequest<T>,
+        request: ReportRequest<T>,
         out: &mut Vec<Effect<T>>,
     ) {
         // The response must reach the client before the deadline.
@@ -194,13 +204,13 @@ impl<T> Gatherings<T> {
                 waiting.keys().copied().collect(),
             );
         }
-        self.open.push(Gathering { request, until, waiting, responses: Responses::new() });
+        self.open.push(PendingReport { request, until, waiting, responses: Responses::new() });
     }
 
     /// Notes a response, if it belongs to one of these peer requests.
     fn on_response(&mut self, from: NodeId, number: u64, response: PeerResponse) {
         self.key_reads.on_response(number);
-        let is_requested = |open: &&mut Gathering<T>| {
+        let is_requested = |open: &&mut PendingReport<T>| {
             open.waiting.get(&number).is_some_and(|sent| sent.node == from)
         };
         let Some(open) = self.open.iter_mut().find(is_requested) else { return };
@@ -210,8 +220,8 @@ impl<T> Gatherings<T> {
 
     /// Gives up the requests to a node that cannot be reached any more.
     fn lose(&mut self, node: NodeId) {
-        for gathering in &mut self.open {
-            gathering.waiting.retain(|_, sent| sent.node != node);
+        for pending in &mut self.open {
+            pending.waiting.retain(|_, sent| sent.node != node);
         }
     }
 
@@ -223,7 +233,8 @@ impl<T> Gatherings<T> {
 }
 
 /// Time between two confirmed statuses for one tenant. Guess: enough for the consoles and monitors
-/// of a team.
+/// of a team. With a longer time, they would more often get only this node's view; with a shorter
+/// one, a reader could load all members.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
-/// A tenant gets the confirmations of this time at once.
+/// A tenant can save up its allowance for this long, and then use it at once.
 const CONFIRMATIONS_BURST: Duration = Duration::from_secs(2);

@@ -1,10 +1,18 @@
 //! The safety rules of a node, each of which a test can switch off.
 //!
-//! Shape: code that keeps a rule first asks `is_broken`. With debug assertions, a test can break
-//! one rule for its thread, which is enough because one thread runs a whole simulated history. In a
-//! release build the check is compiled away.
+//! A test that passes proves little if it would also pass without the code that it is meant to
+//! check. So each rule that safety depends on has a name here, and the code that keeps it first
+//! asks `is_broken`. A test breaks one rule, which makes a *mutant* of the node, and expects the
+//! simulator's checkers to find a failure. That shows both that the rule is needed and that the
+//! checkers work.
+//!
+//! When reading other code, take `Rule::X.is_broken()` as `false`. In a release build it is a
+//! constant, and the check is removed. With debug assertions the switch is per thread, because one
+//! thread runs a whole simulated cluster.
+//!
 //! Source: docs/design/layouts.md#rebalancing, docs/design/tombstone-gc.md,
-//! docs/design/conditional-writes.md#rules.
+//! docs/design/conditional-writes.md#rules. These pages define the terms of each group of rules.
+//!
 //! Invariant: only tests break rules.
 
 use std::cell::Cell;
@@ -89,7 +97,7 @@ pub enum Rule {
     PushesAreSynced,
     /// A walk begins again when this node loses rows of its partition.
     LossesHereEndWalks,
-    /// The same for the peer.
+    /// A walk begins again when the peer loses rows of its partition.
     LossesThereEndWalks,
     /// A walk begins again at a new horizon.
     HorizonsEndWalks,
@@ -148,11 +156,11 @@ pub enum Rule {
     RecentNotesStay,
     /// A cached group allows nothing after its lifetime.
     CachedGroupsExpire,
-    /// That lifetime begins with the start of the read.
+    /// The lifetime of a cached group begins with the start of its read.
     GroupsAgeFromStartOfRead,
-    /// It passes although the wall clock is set back.
+    /// A cached group expires even if the wall clock is set back.
     GroupsAgeByMonotonicClock,
-    /// It passes although the machine is suspended.
+    /// A cached group expires even if the machine is suspended.
     GroupsAgeByWallClock,
     /// A group denies a request only by a read that began after the request arrived.
     DenialsNeedLaterReads,
@@ -228,15 +236,15 @@ pub enum Rule {
     CatchesUpInRegion,
     /// A region that has lost most copies pulls from other regions before it serves reads.
     RefillsFromAfar,
-    /// It pulls from every other region.
+    /// A region that has lost most copies pulls from every other region.
     RefillsFromAllRegions,
-    /// It also pulls what its own holders have left.
+    /// A region that has lost most copies also pulls what its own holders have left.
     RefillsWithRemains,
     /// A store settles a day with the holders of all regions.
     SettlesAcrossRegions,
     /// A majority of a node's region is enough to confirm its data directory.
     RegionConfirmsAlone,
-    /// Only members of that region count for this majority.
+    /// Only members of a node's region count for the majority that confirms its data directory.
     OwnRegionConfirms,
     /// A member stays in the region in which it has joined, whatever its setting says later.
     RegionIsFixed,

@@ -102,6 +102,7 @@ impl<K: Ord + Clone> LeakyBuckets<K> {
     }
 
     fn count(&mut self, now: Instant, of: K, work: Duration) {
+        // Remove the empty buckets whenever their number has doubled.
         if self.buckets.len() > 2 * self.kept_count + 1 {
             self.buckets.retain(|_, bucket| bucket.free_at(now) < millionths(bucket.burst));
             self.kept_count = self.buckets.len();
@@ -115,9 +116,11 @@ impl<K: Ord + Clone> LeakyBuckets<K> {
     }
 }
 
-/// A bucket for each credential. As in a pool, each subject has a small part of a reserve while its
-/// fellows keep the bucket full. That work counts for the credential, too, so the rate holds for
-/// all subjects together.
+/// Rate limits for tenants: one bucket for each credential.
+///
+/// One busy subject could keep that bucket full, and lock the others out. So while it is full, each
+/// subject may still use a small part of a reserve. That work is also added to the credential's
+/// bucket, so the rate holds for all subjects together.
 #[derive(Debug)]
 pub(crate) struct TenantBuckets {
     credentials: LeakyBuckets<u64>,
@@ -142,6 +145,8 @@ impl TenantBuckets {
         work: Duration,
     ) -> Result<(), RequestError> {
         if let Err(full) = self.credentials.check(now, tenant.credential) {
+            // The reserve has a quarter of the rate, and one subject an eighth of that. Multiplying
+            // the work has the same effect as dividing the rate.
             let of_reserve = work * RESERVE_PART as u32;
             if tenant.subject == 0 || of_reserve > self.reserves.burst {
                 return Err(full);

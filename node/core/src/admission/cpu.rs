@@ -1,11 +1,20 @@
 //! The CPU queue: shares the time of the event loop among tenants.
 //!
-//! Shape: work runs when it arrives, as long as nothing waits and the loop iteration has time left.
-//! Otherwise it stays in the `Backlog` of its module, and its tenant gets a ticket for that module
-//! in a fair queue. Each ticket is good for one `Quantum`, which is one input of the node. The host
-//! measures every input, and the tenant pays for it afterwards.
-//! Source: docs/design/admission.md#processor. Units: nanoseconds. A loop iteration is everything
-//! with the same `now`.
+//! Work runs when it arrives, as long as nothing waits and the loop iteration has time left.
+//! Otherwise it stays in the `Backlog` of its module, and its tenant gets a *ticket* for that
+//! module in a fair queue. A ticket is good for one `Quantum`: one input of the node, with about a
+//! millisecond of work. The host measures every input, and the tenant is charged that time
+//! afterwards.
+//!
+//! An input cannot be interrupted, and one with a very large object takes much longer. After such
+//! an input the queue is *cautious* for a while: all work is queued, and a quantum is a single
+//! item.
+//!
+//! A *loop iteration* is everything that the host passes in with the same `now`. Its messages leave
+//! at its end.
+//!
+//! Units: nanoseconds. Source: docs/design/admission.md#processor.
+//!
 //! Invariant: an iteration that has done nothing else serves a ticket, so the loop is never idle
 //! while work waits.
 
@@ -92,20 +101,22 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
     pub(crate) fn may_pop(&self, now: Instant) -> bool {
         let Some((next, _)) = self.tickets.peek() else { return false };
         let Iteration { spent, started_count, last, has_several, .. } = self.iteration;
-        // Messages leave at the end of an iteration, so a long input would hold back those of the
-        // other tenants.
+        // Messages leave at the end of an iteration. A tenant with much debt probably has another
+        // long input next, which would hold back the messages of the tenants that were just served.
         let holds_back = || {
             (has_several || last.is_some_and(|last| last != next))
                 && now < self.cautious_until
                 && Duration::from_nanos(self.tickets.debt(next)) >= SLICE
         };
-        self.iteration.now != now || spent < SLICE && started_count < STARTS_MAX && !holds_back()
+        let is_new_iteration = self.iteration.now != now;
+        is_new_iteration || (spent < SLICE && started_count < STARTS_MAX && !holds_back())
     }
 
     /// Gives the current input to the next ticket. Returns that with its quantum in bytes.
     pub(crate) fn pop(&mut self) -> Option<(Tenant, S, usize)> {
-        // A module whose items run singly keeps its tenant's turn within an iteration. Otherwise
-        // each of its cheap items would wait for a long step of another module.
+        // A tenant can have tickets for several modules. While items run singly, it stays with the
+        // same module within an iteration. Otherwise each cheap item of that module would wait for
+        // a long one of another.
         let now = self.iteration.now;
         let (next, _) = self.tickets.peek()?;
         let kept = self
@@ -142,6 +153,8 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
                 self.cautious_until =
                     self.cautious_until.max(self.iteration.now + 2 * time + SLICE);
             }
+
+            // Short work on an idle node causes no debt.
             if time >= SLICE || !self.is_empty() {
                 self.tickets.charge(tenant, part);
             }
@@ -285,8 +298,9 @@ impl<T> Backlog<T> {
     }
 }
 
-/// The time after which a loop iteration begins no more work, because the node hears no other
-/// tenant meanwhile. A request waits for several iterations of several nodes.
+/// The time after which a loop iteration begins no more work. The node reads no new requests during
+/// an iteration, and a request passes several iterations on several nodes. So a longer time adds
+/// latency, and a shorter one costs more iterations.
 const SLICE: Duration = Duration::from_millis(1);
 /// The starts after which an iteration ends: a little less than one quantum has. A start takes
 /// little time, but the responses that follow it are not queued, and thousands of them would arrive

@@ -1,11 +1,19 @@
 //! Hierarchical start-time fair queuing: orders the work that waits for one resource.
 //!
-//! Shape: credentials share the resource by weight, and the subjects of a credential share its part
-//! equally. On both levels, each flow has a *tag*: the cost charged to it, divided by its weight.
-//! The waiting flow with the lowest tag is served next, and the level's virtual time moves to that
-//! tag. A new flow begins at the virtual time, so idleness earns no credit. The order does not
-//! depend on the cost of waiting items, which can therefore be measured after they ran.
+//! The tenant that has been charged least for its weight is served next. There are two levels:
+//! credentials share the resource by weight, and the subjects of a credential share its part
+//! equally.
+//!
+//! On each level, a *flow* is the queue of one credential or subject. Its *tag* is the cost charged
+//! to it, divided by its weight. The waiting flow with the lowest tag is served, and the level's
+//! *virtual time* moves to that tag. A new flow begins at the virtual time, so being idle earns no
+//! credit. A flow whose tag is ahead of the virtual time is in *debt*.
+//!
+//! The order does not depend on the cost of the waiting items. So an item can be charged after it
+//! has run, with its measured cost.
+//!
 //! Source: Goyal, Vin and Cheng, "Start-time Fair Queuing" (1996); docs/decisions/0077.
+//!
 //! Invariants: the items of one tenant leave in order. A flow without items is kept only while it
 //! is in debt.
 
@@ -158,22 +166,22 @@ impl<T> FairQueue<T> {
     ///
     /// While nothing waits, only the last charge remains as debt.
     pub fn charge(&mut self, tenant: Tenant, cost: u64) {
+        // Tags have 16 fractional bits, so that dividing by a weight loses little.
         let cost = u128::from(cost.max(1)) << u16::BITS;
-        self.credentials.charge(
-            tenant.credential,
-            cost / u128::from(tenant.weight.max(1)),
-            |credential| {
-                let subjects = &mut credential.content;
-                // Subjects cost nothing to create. If new ones did not move the virtual time, a
-                // stream of them would starve the others, and no debt would ever end.
-                if !subjects.charge(tenant.subject, cost, |subject| {
-                    std::mem::replace(&mut subject.was_charged, true)
-                }) {
-                    subjects.virtual_time += cost / (2 * (subjects.waiting.len() as u128 + 1));
-                }
-                subjects.forget_settled();
-            },
-        );
+        let weighted_cost = cost / u128::from(tenant.weight.max(1));
+        self.credentials.charge(tenant.credential, weighted_cost, |credential| {
+            let subjects = &mut credential.content;
+            let was_charged = subjects.charge(tenant.subject, cost, |subject| {
+                std::mem::replace(&mut subject.was_charged, true)
+            });
+
+            // Subjects cost nothing to create. If new ones did not move the virtual time, a stream
+            // of them would starve the others, and no debt would ever end.
+            if !was_charged {
+                subjects.virtual_time += cost / (2 * (subjects.waiting.len() as u128 + 1));
+            }
+            subjects.forget_settled();
+        });
         self.credentials.forget_settled();
     }
 
@@ -194,7 +202,8 @@ impl<T> FairQueue<T> {
             .values_mut()
             .flat_map(|credential| credential.content.flows.values_mut());
         for TaggedFlow { content: items, .. } in subjects {
-            // The selected items move to the front.
+            // Move the selected items to the front of their flow. They are removed from there
+            // afterwards, by the function that also keeps the sizes and the order right.
             let Some(first) = items.iter().position(|item| is_taken(item.tenant, &item.value))
             else {
                 continue;
@@ -225,6 +234,7 @@ impl<T> FairQueue<T> {
         shed
     }
 
+    /// Removes one item. `by_size` caches the subjects of each credential, the largest first.
     fn shed_one(
         &mut self,
         by_size: &mut BTreeMap<u64, BinaryHeap<(usize, Tenant)>>,
@@ -270,6 +280,7 @@ impl<T> FairQueue<T> {
         self.credentials.flows.get(&tenant.credential)?.content.flows.get(&tenant.subject)
     }
 
+    /// Returns the first item of each flow, in the order in which they would be served.
     fn heads(&self) -> impl Iterator<Item = &Item<T>> {
         let subjects =
             self.credentials.in_order().flat_map(|subjects| subjects.in_order().take(HEADS_MAX));
@@ -349,6 +360,7 @@ impl<C: Default> Level<C> {
         cost: u128,
         change: impl FnOnce(&mut TaggedFlow<C>) -> R,
     ) -> R {
+        // While nothing waits, the flow has delayed no other, so its earlier debt ends.
         if self.waiting.is_empty() {
             self.advance_to(id);
         }
@@ -385,5 +397,6 @@ impl<C: Default> Level<C> {
     }
 }
 
-/// The subjects of a credential that one search looks at. Another tenant may pay for that search.
+/// Most subjects of a credential that one search looks at. The time of the search may be charged to
+/// another tenant, so it must be bounded.
 pub(crate) const HEADS_MAX: usize = 16;

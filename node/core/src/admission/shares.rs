@@ -1,15 +1,18 @@
-//! The rule by which tenants share a pool of bytes or places, which cannot be taken back once they
+//! The rule by which tenants share a *pool*: bytes or places that cannot be taken back once they
 //! are granted.
 //!
-//! Shape: one tenant can use the whole pool. A further quarter is a reserve for tenants that hold
-//! little. Its second half is only for those whose whole credential holds little, so no number of
-//! subjects can lock another credential out.
+//! With a pool of 256 MiB, one busy tenant may use all of it. Another 64 MiB is a *reserve* for
+//! tenants that hold 8 MiB or less, so their small requests still succeed. One credential with many
+//! subjects could fill that, too. So half of the reserve is kept for credentials whose subjects
+//! together hold 8 MiB or less.
+//!
 //! Source: docs/design/admission.md. Units: those of the pool.
 
 use shoal_protocol::id::Tenant;
 use shoal_storage::table::Table;
 
-/// What a tenant holds of a pool. The tenant that should be served first is the least.
+/// What a tenant holds of a pool. In the derived order, the tenant that should be served first is
+/// the smallest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Held {
     /// By all subjects of its credential.
@@ -33,11 +36,13 @@ impl Held {
     #[must_use]
     pub const fn admits(self, pool_max: usize, taken: usize, more: usize) -> bool {
         let after = taken.saturating_add(more);
+        if after <= pool_max || taken == 0 {
+            return true;
+        }
+
+        // The first half of the reserve is for small tenants, and all of it for small credentials.
         let with_reserve = pool_max.saturating_add(pool_max / RESERVE_PART);
-        after <= pool_max
-            || taken == 0
-            || (is_small(pool_max, self.subject.saturating_add(more))
-                && after <= credential_max(pool_max))
+        (is_small(pool_max, self.subject.saturating_add(more)) && after <= credential_max(pool_max))
             || (is_small(pool_max, self.credential.saturating_add(more)) && after <= with_reserve)
     }
 }

@@ -232,8 +232,8 @@ impl Account {
     /// Counts further operations of a request that was admitted as one.
     pub(crate) fn admit_further(&self, now: Instant, count: u32) -> Result<(), RequestError> {
         let mut result = self.admit_operations(now, count);
-        // The next attempt begins with one operation again, which fills the bucket for up to a
-        // second.
+        // A retry is admitted as one operation again, which alone can fill the bucket for up to a
+        // second. Without the longer delay, its further operations could be refused every time.
         if let Err(RequestError::QuotaExceeded { quota: Quota::Rate { retry_after_ms }, .. }) =
             &mut result
         {
@@ -315,7 +315,8 @@ impl Account {
         let own = self.0.open[quota.index()].load(Relaxed) + more;
         let all = self.0.credential.open[quota.index()].load(Relaxed) + more;
         let has_reserve = self.0.tenant.subject == 0 || own == 1 || is_small(limit, own);
-        if all <= limit - if has_reserve { 0 } else { limit / SMALL_PART } {
+        let allowed = if has_reserve { limit } else { limit - limit / SMALL_PART };
+        if all <= allowed {
             return Ok(());
         }
         Err(RequestError::QuotaExceeded { quota, scope: name.clone(), limit: limit as u64 })

@@ -1,9 +1,10 @@
 //! Limits the watches of a node.
 //!
-//! Shape: a node counts only the requests that wait in it, so a watch holds no capacity between two
-//! requests. A new watch is therefore refused at a limit that leaves headroom for those that
-//! continue, also from another node. The first few watches of each tenant may use a reserve
-//! instead, so that no client locks the others out.
+//! A watch is a series of long polls, and a node counts only the requests that wait in it. Between
+//! two requests, a watch holds no capacity, and a new one could take its place. So new watches are
+//! refused at half the limit of those that continue. The first few watches of each tenant may use a
+//! reserve instead, so that no client locks the others out.
+//!
 //! Source: docs/design/requests.md#watches.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,8 +25,9 @@ pub struct WatchDemand {
 }
 
 impl WatchDemand {
-    /// Returns the demand of a request. The first partition asks for all of its keyspace, which is
-    /// thus refused as a whole.
+    /// Returns the demand of a request. A watch of a whole keyspace has one request for each
+    /// partition. The first one asks for the capacity of all, so that the watch is refused as a
+    /// whole.
     pub(crate) fn of(watch: &Watch) -> Self {
         match (&watch.cursor, watch.partition) {
             (None, None) => Self { count: 1, is_new: true },
@@ -101,5 +103,7 @@ fn watches_max(account: &Account) -> usize {
 /// Memory for clients that a node needs for each watch. That covers a request with a shared poll of
 /// its own.
 pub(crate) const WATCH_BYTES: usize = 5 << 10;
-/// The watches of a tenant that may use the reserve. Guess: those of a large page.
+/// The watches of a tenant that may use the reserve. Guess: those of a large web page. With fewer,
+/// such a page would work only in part on a full node; with more, fewer tenants would fit into the
+/// reserve.
 const FEW_COUNT: usize = 64;

@@ -1,26 +1,36 @@
-//! The directory check: finds out at each start whether this node's data directory is an outdated
-//! copy.
+//! The directory check: finds out at each start whether this node's data directory is an old copy.
 //!
-//! Such a copy lacks writes and votes that its store has acknowledged. So a process sends a
-//! *claim* to its store to the other nodes. Each of these *witnesses* notes the process durably,
-//! and responds with its note. The directory is *confirmed* when a majority of the layout's
-//! members, this node included, has noted the process, and when all other nodes have responded or
-//! have taken too long. With regions, it is a majority of those in this node's region.
+//! Suppose that n1 and n2 acknowledge a write, and n1 is then restored from last night's snapshot.
+//! Nothing in its files shows that something is missing. A read from n1 and n3 would miss the
+//! write, and n1 could cast a Paxos vote twice. Only other nodes can tell.
 //!
-//! An outdated copy is detected if a reachable witness
+//! So each process has a random id, its *boot nonce*, and the directory lists the processes that
+//! have used it. At its start, a process sends this list to the other nodes, as a *claim* to its
+//! store. Each of these *witnesses* durably notes the process. It objects if it
 //!
 //! - has noted a process that the directory does not list (`notes`);
-//! - is connected to another process of the node that is still running (`copied_directories`); or
-//! - has an ack of a write that the directory lacks (`acked`).
+//! - has seen an ack of a write that the directory lacks (`acked`); or
+//! - is connected to another process of the node that still runs (`copied_directories`).
 //!
-//! The store then continues as a new incarnation.
+//! After an objection the store takes a new *incarnation* (its random id), and catches up like an
+//! empty one. The directory is *confirmed* when a majority of the members, this node included, has
+//! noted the process, and all other nodes have responded or have taken too long. With regions, it
+//! is a majority of the members in this node's region.
 //!
-//! Source: docs/design/membership.md#the-directory-check; docs/decisions/0016 lists the cases that
+//! `confirmation` makes this node's claim, and `witness` responds to the claims of others.
+//! `duplicate_nodes` refuses a second process of a node when it connects.
+//!
+//! # Invariants
+//!
+//! - Until its directory is confirmed, a node serves at most weak and sloppy requests, because it
+//!   may lack acknowledged writes and votes.
+//! - A response contains only durable notes, or a crash of the witness would lose the evidence.
+//! - A noted process is replaced only by one whose directory lists it.
+//! - A process claims and serves nothing before its directory lists it durably. Otherwise its own
+//!   successor would look like an old copy.
+//!
+//! Source: docs/design/membership.md#the-directory-check. docs/decisions/0016 lists the cases that
 //! are not detected.
-//! Shape: `confirmation` asks about this node's directory. `witness` responds to other nodes from
-//! the `notes`. `duplicate_nodes` refuses a second process of a node when it connects.
-//! Invariants: a response contains only durable notes. A noted process is replaced only by one that
-//! lists it. A process claims and serves nothing before the list in its directory is durable.
 
 mod acked;
 mod confirmation;
@@ -57,8 +67,8 @@ pub(crate) struct DirectoryCheck<T> {
     confirmation: Option<Confirmation>,
     /// Whether other nodes have confirmed this incarnation, so that this directory is not an
     /// outdated copy.
-    is_proven: bool,
-    /// Whether the claim has waited in vain for a majority.
+    is_confirmed: bool,
+    /// Whether the claim has found no majority within its timeout.
     is_overdue: bool,
     duplicate_claims: DuplicateClaims<T>,
     duplicate_connections: DuplicateConnections,
@@ -78,7 +88,7 @@ impl<T: Copy> DirectoryCheck<T> {
             boot_nonce,
             witness: Witness::new(WitnessNotes::open(stored, boot_nonce, held)?),
             confirmation: None,
-            is_proven: false,
+            is_confirmed: false,
             is_overdue: false,
             duplicate_claims: DuplicateClaims::new(),
             duplicate_connections: DuplicateConnections::default(),
@@ -98,8 +108,8 @@ impl<T: Copy> DirectoryCheck<T> {
             Input::Started => self.witness.write_notes(out),
             Input::Tick => {
                 self.tick(now, view, out);
-                // Positions need no deadline of their own, because gossip causes a tick each
-                // second.
+                // The acks of other nodes are stored from time to time. That needs no deadline of
+                // its own, because gossip causes a tick each second.
                 if self.witness.has_positions_due(now) && view.store.free_space() < DiskSpace::None
                 {
                     self.witness.write_positions(now, out);
@@ -121,6 +131,8 @@ impl<T: Copy> DirectoryCheck<T> {
                 self.duplicate_claims.lose(node);
             }
             Input::Persisted => {
+                // The first write lists this process in its directory. Only now may it make its
+                // claim.
                 if !std::mem::replace(&mut self.witness.is_listed, true) {
                     self.confirm(now, view, out);
                 }
@@ -128,7 +140,7 @@ impl<T: Copy> DirectoryCheck<T> {
             }
             Input::StoreReopened => self.witness.write_again(out),
             Input::StoreRenewed => {
-                self.is_proven = false;
+                self.is_confirmed = false;
                 self.is_overdue = false;
                 self.confirmation = None;
             }
@@ -160,8 +172,8 @@ impl<T: Copy> DirectoryCheck<T> {
 
     /// Returns whether other nodes have confirmed that this data directory is not an outdated copy.
     /// Until then, the store may lack writes that were acknowledged under its incarnation.
-    pub(crate) const fn is_proven(&self) -> bool {
-        self.is_proven
+    pub(crate) const fn is_confirmed(&self) -> bool {
+        self.is_confirmed
     }
 
     /// Returns whether the check lacks only a majority: no node has objected in time, and no other
@@ -177,7 +189,7 @@ impl<T: Copy> DirectoryCheck<T> {
 
     /// Returns whether this process serves nothing until another process of its node has ended.
     pub(crate) fn waits_for_duplicate(&self, now: Instant) -> bool {
-        self.duplicate_connections.is_refused(now) && !self.is_proven
+        self.duplicate_connections.is_refused(now) && !self.is_confirmed
     }
 
     /// Asks the connected process of a node whether it still runs. Returns the number of the
@@ -200,6 +212,7 @@ impl<T: Copy> DirectoryCheck<T> {
     }
 }
 
-/// How long a process may take to respond before it counts as ended. Guess: many round trips, and
-/// shorter than a claimant waits for its own response.
+/// How long a process may take to respond before it counts as ended. Guess: many round trips. With
+/// less, a busy process could be replaced by its duplicate. With more, each restart would wait
+/// longer for the old connection, and the claim could time out first.
 const GONE_AFTER: Duration = Duration::from_secs(1);

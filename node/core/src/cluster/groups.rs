@@ -1,10 +1,17 @@
-//! The rules for changes of groups, as a pure function of a row.
+//! The rules for changes of groups of users, as a pure function of a row.
 //!
-//! Shape: the proposer of the row applies each change in the order of arrival. The coordinator
-//! tries it on a copy before, so that a refused request writes nothing.
+//! Each group is one row of a consistent keyspace, with its members and open invitations. Each user
+//! has a row that lists the groups that the user may be in. The Paxos proposer of a row applies
+//! each change with `apply`, so concurrent changes see each other. The coordinator tries the change
+//! on a copy first, so that a refused request writes nothing.
+//!
+//! A change names its caller as `by`. `None` is an operator or a service.
+//!
 //! Source: docs/design/login.md#groups.
+//!
 //! Invariants: no user takes the last admin from a group. Each open invitation is from a present
-//! admin or an operator. A change that is applied twice in a row succeeds twice, and counts once.
+//! admin or an operator. A change that is applied twice in a row succeeds twice and counts once, so
+//! that it can be retried.
 
 use shoal_protocol::group::{
     AccessRow, GROUPS_COUNT_MAX, Group, GroupChange, GroupMember, GroupRefusal,
@@ -26,19 +33,23 @@ pub(crate) fn apply(
     match change {
         RowChange::Create { kind, by } => create(value, kind, *by),
         RowChange::Change { by, email, change } => {
-            // An absent group refuses like one without the caller.
+            // An absent group refuses in the same way as one without the caller, so that a user
+            // cannot find out which groups exist.
             let mut group = value
                 .and_then(Group::decode)
                 .unwrap_or(Group { is_deleted: true, ..Group::default() });
             group
                 .invitations
                 .retain(|_, open| wall < open.expires_at || Rule::InvitationsExpire.is_broken());
+
             permit(&group, *by, change)?;
             let needs_admin = by.is_some() && has_admin(&group);
             GroupEdit { group: &mut group, by: *by, email: email.as_deref(), wall }
                 .apply(change)?;
             check_admins(&mut group, needs_admin)?;
 
+            // Removed users are only remembered while an invitation from before their removal is
+            // open.
             let needed_count = group.invitations.values().map(|open| open.removals_count).max();
             group.removed.truncate(needed_count.map_or(0, usize::from));
             Ok(group.encode())
@@ -46,12 +57,16 @@ pub(crate) fn apply(
         RowChange::Note { group, creation } => note(user_row(), *group, creation.as_ref(), wall),
         RowChange::Prune(denied) => {
             let mut row = user_row();
+
+            // Drop the groups that have denied the user, unless they were noted again since.
             row.groups.retain(|group, noted_at| denied.get(group) != Some(noted_at));
             Ok(row.encode())
         }
     }
 }
 
+/// Creates a group with its creator as the admin. If the group exists and has the caller as a
+/// member, the request is taken for a retry.
 fn create(value: Option<&Value>, kind: &str, by: Option<UserId>) -> Result<Value, GroupRefusal> {
     if let Some(value) = value {
         let is_repeated = Group::decode(value).is_some_and(|group| {
@@ -68,11 +83,13 @@ fn create(value: Option<&Value>, kind: &str, by: Option<UserId>) -> Result<Value
     .encode())
 }
 
+/// Checks that the caller may make a change. Most changes need an admin.
 fn permit(group: &Group, by: Option<UserId>, change: &GroupChange) -> Result<(), GroupRefusal> {
     let needs_no_admin = match change {
         GroupChange::Accept(_) | GroupChange::Leave => true,
         GroupChange::Remove(user) => by == Some(*user),
-        // These two end the caller's own right to repeat them.
+        // An admin that has stepped down or has deleted the group has no right to do so again. But
+        // a retry must succeed, so these two pass if they change nothing.
         GroupChange::SetRole { user, role } => {
             by == Some(*user) && group.role_of(*user) == Some(role)
         }
@@ -137,7 +154,8 @@ impl GroupEdit<'_> {
                 if members.remove(user).is_some() {
                     invitations.retain(|_, open| open.email.is_some());
                 }
-                // This also holds for a user who has just left, to forestall the removal.
+                // The invitations that are still open must not admit this user again. That also
+                // holds for a user that has left just before, to avoid the removal.
                 if invitations.values().any(|open| admits(open, removed, *user)) {
                     removed.insert(0, *user);
                     invitations.retain(|_, open| open.removals_count < REMOVALS_COUNT_MAX);
@@ -216,6 +234,8 @@ fn has_admin(group: &Group) -> bool {
     group.members.values().any(|member| member.role == ADMIN_ROLE)
 }
 
+/// Adds a group to a user's row. `creation` is the kind of a group that the user creates, and how
+/// many of that kind a user may create.
 fn note(
     mut row: UserGroups,
     group: GroupId,
@@ -223,7 +243,8 @@ fn note(
     wall: WallTime,
 ) -> Result<Value, GroupRefusal> {
     if let Some(noted_at) = row.groups.get_mut(&group) {
-        // A `Prune` in flight names the old time.
+        // Always change the time, so that a `Prune` in flight, which names the old one, leaves the
+        // group in the row.
         *noted_at = wall.max(WallTime(noted_at.0.saturating_add(1)));
         return Ok(row.encode());
     }

@@ -1,11 +1,22 @@
-//! Repairs the writes from before an index needed merged values, with the evidence and the quorums
-//! of rebalancing.
+//! Decides when an index over several fields, or over a sum, can be trusted.
 //!
-//! Shape: a node that has stored the new stage is *fenced*. It is *repaired* when it has run
-//! anti-entropy on each of its partitions with P fenced holders, itself included. When S holders of
-//! each partition are repaired, any node ends the repair. P and S are counted in each replica set.
+//! Each replica indexes its own copy of a row. If one replica has added 3 to a number and another
+//! one 4, a read shows 7, but no index has that entry. So under an index of such *merged values*,
+//! each write ends with a read that repairs its replicas. The writes from before that rule still
+//! need anti-entropy, and this module tracks it, with the quorums of rebalancing (`ring::numbers`):
+//!
+//! 1. A node is *fenced* when it has stored the rule, and so refuses writes that would skip the
+//!    read.
+//! 2. It is *repaired* when it has compared each of its partitions with P fenced holders, itself
+//!    included. It then has every earlier write.
+//! 3. When S holders of each partition are repaired, any node marks the index as *merged*.
+//!
+//! Nodes record each step in the cluster metadata. P and S are counted in each replica set.
+//!
 //! Source: docs/design/queries.md#compound-indexes-and-sums.
-//! Invariant: only exchanges count that began after the fence of their peer, under a single layout.
+//!
+//! Invariant: an exchange counts only if it began after its peer was fenced, and under a single
+//! layout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -60,15 +71,20 @@ impl IndexExchanges {
         let mut basis = BTreeMap::new();
         for &PendingIndex { id, class, evidence } in &view.pending {
             let layout = view.rings.target().layout().id();
-            // Others see an attestation only when it is durable here, and then it fences this node.
+            // Step 1. Other nodes see the record only when it is durable here, and from then on
+            // this node refuses the writes.
             let fence = IndexEvidence::Fenced(view.me);
             let Some(evidence) = evidence.filter(|evidence| evidence.contains(&fence)) else {
                 out.push(IndexRepairEffect::Attest(id, fence));
                 continue;
             };
+
+            // The quorums are only valid under a single layout, so a rebalancing must end first.
             if !view.rings.older().is_empty() {
                 continue;
             }
+
+            // Step 3 if enough nodes are repaired; otherwise this node works on step 2.
             let is_repaired =
                 |node: &NodeId| evidence.contains(&IndexEvidence::Repaired(layout, *node));
             let mut sets =
@@ -84,11 +100,14 @@ impl IndexExchanges {
             }
         }
 
+        // With other indexes, fences or another layout, the exchanges so far prove nothing.
         if basis != self.basis {
             self.basis = basis;
             self.begin(view);
             out.extend((!self.left.is_empty()).then_some(IndexRepairEffect::RestartAntiEntropy));
         }
+
+        // Record that this node is repaired, or ask again for the exchanges that are missing.
         if self.left.is_empty() {
             for (id, (layout, _)) in &self.basis {
                 out.push(IndexRepairEffect::Attest(*id, IndexEvidence::Repaired(*layout, view.me)));
@@ -106,7 +125,8 @@ impl IndexExchanges {
         out
     }
 
-    /// Notes a clean walk of a partition. Returns whether it was the last one.
+    /// Notes that a partition was found equal with a peer's. Returns whether no exchange is missing
+    /// any more.
     pub(crate) fn exchanged(&mut self, partition: Partition, with: NodeId) -> bool {
         let Some((needed, peers)) = self.left.get_mut(&partition) else { return false };
         *needed -= usize::from(peers.remove(&with));
@@ -116,6 +136,7 @@ impl IndexExchanges {
         self.left.is_empty()
     }
 
+    /// Lists the exchanges that this node needs: P - 1 fenced peers for each of its partitions.
     fn begin(&mut self, view: &IndexRepairView<'_>) {
         self.left = BTreeMap::new();
         self.request_at = view.now;

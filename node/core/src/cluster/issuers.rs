@@ -1,12 +1,21 @@
-//! The signing keys of the policy's issuers: when this node fetches them, and which ones it trusts.
+//! The signing keys of login providers (*issuers*): when this node fetches them, and which ones it
+//! trusts.
 //!
-//! Shape: the host performs each `KeyFetch`, and returns exactly one `FetchedKeys` for it. A
-//! fetched set replaces the last one. After a failure the last one stays, also over a restart,
-//! until it is `TRUSTED_FOR` old.
+//! Users log in with tokens that a provider has signed, and the provider publishes its keys as a
+//! set that changes from time to time. The host performs each `KeyFetch`, and returns exactly one
+//! `FetchedKeys` for it. A fetched set replaces the last one. After a failure the last one stays,
+//! also over a restart, until it is `TRUSTED_FOR` old.
+//!
 //! Source: docs/design/login.md#issuers.
-//! Invariants: an issuer has one fetch in flight at most, and `FETCH_GAP` between two. Nothing is
-//! kept of a token, so invented key ids take no memory. A key is called unknown only by a set that
-//! is newer than the token.
+//!
+//! # Invariants
+//!
+//! - A token with an unknown key is `unauthenticated` only if the set is newer than the token.
+//!   Otherwise it gets `not_serving`, because the key may be new, and a web page takes
+//!   `unauthenticated` as the end of the login.
+//! - An issuer has at most one fetch in flight, and `FETCH_GAP` between two, so forged tokens
+//!   cannot flood the provider.
+//! - Nothing is kept of a token, so invented key ids take no memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,6 +40,7 @@ pub struct IssuerKeys {
 
 #[derive(Debug, Default)]
 struct IssuerState {
+    /// The key set, if the policy contains it. The provider is not contacted then.
     pinned: Option<String>,
     set: Option<KeySet>,
     /// The number of the fetch in flight.
@@ -224,6 +234,8 @@ impl IssuerKeys {
     /// issuer may have published the key since the last fetch, and otherwise `unauthenticated`.
     #[must_use]
     pub fn missing_key(&self, url: &str, issued_at: WallTime, now: WallTime) -> RequestError {
+        // A set has every key that was in use when it was fetched. The margin allows for a provider
+        // whose clock differs.
         let is_complete = |issuer: &IssuerState| {
             let published_by = issued_at.0.saturating_add(CLOCK_AHEAD_MS_MAX);
             issuer
@@ -297,6 +309,7 @@ impl IssuerKeys {
         ]
     }
 
+    /// Rebuilds `dates` from the sets.
     fn list_keys(&mut self) {
         let sets =
             self.issuers.iter().filter_map(|(url, issuer)| Some((url, issuer.set.as_ref()?)));
@@ -333,12 +346,14 @@ const fn age(date: WallTime, now: WallTime) -> Duration {
     Duration::from_millis(now.0.abs_diff(date.0))
 }
 
-/// How long a withdrawn key can still be accepted while its provider responds.
+/// Time between two regular fetches. A key that the provider has withdrawn is accepted for up to
+/// this long.
 const FETCH_EVERY: Duration = Duration::from_secs(600);
 /// Least time between the starts of two fetches. It bounds the load that forged tokens put on a
 /// provider.
 const FETCH_GAP: Duration = Duration::from_secs(10);
-/// As long as the longest token lasts, so that an outage of the provider ends few logins early.
+/// How long a set is used while fetches fail. It is as long as the longest token lasts, so that an
+/// outage of the provider ends few logins early.
 const TRUSTED_FOR: Duration = Duration::from_millis(WallTime::DAY_MS);
 /// The first byte of the stored sets.
 const VERSION: u8 = 1;

@@ -1,17 +1,25 @@
 //! Cluster metadata: the description of the cluster that all nodes share.
 //!
-//! What: `ClusterMetadata` holds one node's copy of `MetadataState`. It joins the states that peers
-//! send, forms the first layout by votes, and brings changes of keyspaces, roles and credentials to
-//! a majority.
-//! Shape: `handle(now, MetadataInput, &mut Vec<MetadataEffect>)` and `next_deadline`; no I/O.
-//! There are two copies of the state. The *working* copy has everything joined so far. The
-//! *durable* copy is the one that the host has confirmed to be on disk. Queries, responses and
-//! requests to peers use only the durable copy. So a vote, a proposal or a keyspace that another
-//! node has seen survives any crash of this node.
-//! `exchange` keeps the copies of all nodes equal, and `checkpoint` stores them. Both move only the
-//! changed `parts`.
-//! Source: docs/design/layouts.md#cluster-metadata.
-//! Invariants: at most one `Persist` is open; the durable state only grows.
+//! It has the layouts, the keyspaces with their indexes and quotas, the credentials, the access
+//! policy and the cluster's keys. There is no leader that could put changes in order. So the state
+//! (`MetadataState`) is a CRDT: any node changes its own copy, and copies are *joined*, in any
+//! order, until all are equal (`exchange`). An operator's command returns when a majority has
+//! stored it (`changes`, `intents`). Only the very first layout needs an agreement (`formation`).
+//!
+//! Each node has two copies (`copies`). The *working* copy has everything that was joined so far.
+//! The *durable* copy is the last one that the host has confirmed to be on disk.
+//!
+//! # Invariants
+//!
+//! - Other modules and other nodes see only the durable copy. A vote that a crash could take back
+//!   might otherwise be cast twice.
+//! - Nodes send only the parts that differ, but the receiver joins the sender's whole state. A
+//!   statement such as "n4 has all its data" holds only for the layouts that n4 knew, so it must
+//!   never arrive without them.
+//! - The durable copy only grows, and at most one write of it is open.
+//!
+//! Source: Dynamo §4.8.1, where membership changes are also stored and then reconciled by gossip;
+//! docs/design/layouts.md#cluster-metadata.
 
 mod areas;
 mod bases;
@@ -58,7 +66,7 @@ use shoal_protocol::time::{Calendar, Instant, Now};
 
 pub use changes::{KeyspaceCall, KeyspaceCommand, KeyspaceResult};
 pub use checkpoint::MetadataBlob;
-pub use formation::{FormationConfig, Standing};
+pub use formation::{FormationConfig, FormationStatus};
 pub use indexes::{DefinitionId, IndexCommand, IndexEvidence};
 pub use input::{MetadataEffect, MetadataInput, MetadataRequest, MetadataResponse};
 pub use intents::{IntentCall, IntentCommand};
@@ -100,16 +108,19 @@ pub struct ClusterMetadata {
     node: NodeId,
     incarnation: Actor,
     formation: Formation,
+    /// Accepts new nodes into the layout.
     joining: Joining,
+    /// Operators' commands about nodes, access and indexes that wait for a majority.
     intents: Intents,
+    /// Changes of keyspaces that wait for a majority.
     changes: Changes,
     /// The keyspaces in the last `NoteSpreading`.
     noted_spreading: Vec<KeyspaceId>,
     peers: MetadataPeers,
     /// Whether this store once was its node's newest, and so may have acknowledged changes.
     was_newest: bool,
-    /// Peers whose durable state named this store, with the version of the working copy that
-    /// contains all of that state.
+    /// The peers that are known to have stored this store's incarnation; see `has_met`. Each has
+    /// the version of the working copy into which its state was joined.
     met: BTreeMap<NodeId, u64>,
     rng: ChaCha8Rng,
     copies: Copies,
@@ -176,11 +187,13 @@ impl ClusterMetadata {
             MetadataInput::Replaced { incarnation, is_intact } => {
                 self.replaced(incarnation, is_intact)
             }
-            MetadataInput::Proven => self.changes.proven(),
+            MetadataInput::Confirmed => self.changes.set_confirmed(),
             MetadataInput::Fenced { layouts } => self.attest(|state, store| {
-                layouts
-                    .into_iter()
-                    .fold(false, |new, layout| state.fence(Fenced { store, layout }) | new)
+                let mut is_new = false;
+                for layout in layouts {
+                    is_new |= state.fence(Fenced { store, layout });
+                }
+                is_new
             }),
             MetadataInput::Synced { from, to, class, stores } => {
                 self.attest(|state, store| state.sync(Synced { store, from, to, class, stores }));
@@ -188,6 +201,8 @@ impl ClusterMetadata {
             MetadataInput::CaughtUp { is_partial, may_vote } => {
                 let me = self.node;
                 self.attest(|state, store| is_partial && state.losses.partial.insert(store));
+
+                // Publish the same layout again, but with this store in the place of the lost one.
                 self.attest(|state, _| {
                     may_vote
                         && state.may_publish()
@@ -218,7 +233,7 @@ impl ClusterMetadata {
             }
             MetadataInput::Tick => {}
         }
-        self.settle(now.instant, out);
+        self.advance(now.instant, out);
     }
 
     /// Returns the latest time at which the host must send a `Tick`.
@@ -239,7 +254,7 @@ impl ClusterMetadata {
         &self.copies.durable
     }
 
-    /// Returns the fingerprint that requests carry.
+    /// Returns the hash that requests between nodes carry; see `MetadataState::view`.
     #[must_use]
     pub const fn view(&self) -> ViewId {
         self.copies.view
@@ -291,9 +306,9 @@ impl ClusterMetadata {
         self.was_newest && self.copies.durable.incarnation(self.node) != Some(self.incarnation)
     }
 
-    /// Returns whether this store has exchanged views with a peer: the peer's durable state names
-    /// this store, and all of that state is durable here. Exchanges of earlier processes do not
-    /// count.
+    /// Returns whether this store and a peer have *met*: the peer has durably stored that this
+    /// store is this node's newest, and all that the peer knew then is durable here. Exchanges of
+    /// earlier processes do not count.
     #[must_use]
     pub fn has_met(&self, peer: NodeId) -> bool {
         self.met.get(&peer).is_some_and(|version| *version <= self.copies.durable_version)
@@ -372,11 +387,12 @@ impl ClusterMetadata {
 
     /// Returns the progress of forming the cluster, for `status` and for refusals.
     #[must_use]
-    pub fn standing(&self) -> Standing {
-        self.formation.standing(&self.copies.durable, &self.peers)
+    pub fn formation_status(&self) -> FormationStatus {
+        self.formation.formation_status(&self.copies.durable, &self.peers)
     }
 
-    /// Records a statement of this store in the state, if this is its node's newest store.
+    /// Records a statement of this store in the working copy. `change` returns whether it has
+    /// changed anything. A store that another one has replaced records nothing.
     fn attest(&mut self, change: impl FnOnce(&mut MetadataState, Actor) -> bool) {
         let working = &mut self.copies.working;
         if working.incarnation(self.node) == Some(self.incarnation)
@@ -386,13 +402,15 @@ impl ClusterMetadata {
         }
     }
 
-    /// Returns whether peers may see this store's state. They count it as the state of the node's
-    /// newest store.
-    fn may_speak(&self) -> bool {
+    /// Returns whether peers may see this store's state. They count it towards majorities as this
+    /// node's, so it must be neither an old copy nor that of a replaced store. Before the cluster
+    /// has formed there is nothing to lose.
+    fn may_share_state(&self) -> bool {
         let is_newest = || self.copies.durable.incarnation(self.node) == Some(self.incarnation);
-        self.copies.founded.is_none() || self.changes.is_proven() && is_newest()
+        self.copies.founded.is_none() || self.changes.is_confirmed() && is_newest()
     }
 
+    /// Continues under a new incarnation of the store.
     fn replaced(&mut self, incarnation: Actor, is_intact: bool) {
         if is_intact {
             self.copies.working.losses.returned.insert((self.incarnation, incarnation));
@@ -400,16 +418,17 @@ impl ClusterMetadata {
         }
         self.incarnation = incarnation;
         self.was_newest = false;
-        self.formation.go_on_as(incarnation);
-        self.changes.go_on_as(incarnation);
+        self.formation.set_incarnation(incarnation);
+        self.changes.set_incarnation(incarnation);
         self.met.clear();
     }
 
+    /// Makes the copy that was being written the durable one, and does what has waited for that.
     fn persisted(&mut self, version: u64, out: &mut Vec<MetadataEffect>) {
         if let Some((_, state, encoded)) =
             self.copies.persisting.take_if(|(persisting, ..)| *persisting == version)
         {
-            self.copies.show(version, state, encoded);
+            self.copies.set_durable(version, state, encoded);
             self.was_newest |= self.copies.durable.incarnation(self.node) == Some(self.incarnation);
             self.changes.stored(self.node, self.incarnation, &self.copies.durable);
             self.intents.stored(self.node, self.incarnation, &self.copies.durable);
@@ -418,44 +437,37 @@ impl ClusterMetadata {
         }
     }
 
-    /// Runs all steps that the state now allows, and persists the result.
-    fn settle(&mut self, now: Instant, out: &mut Vec<MetadataEffect>) {
-        if self.may_speak() {
+    /// Makes all changes that the state now allows, stores the result, and sends it to peers.
+    fn advance(&mut self, now: Instant, out: &mut Vec<MetadataEffect>) {
+        // This node's own state counts towards the majority that a command reads first.
+        if self.may_share_state() {
             self.intents.heard(self.node, self.incarnation, self.intents.round());
         }
 
+        // Each step returns whether it has changed the state. A change can make another step
+        // possible, so the loop ends only when no step changes anything.
         let mut verdicts = Vec::new();
         let mut intended = Vec::new();
-        let working = &mut self.copies.working;
-        // Each step returns whether it changed the state. A change can make another step possible,
-        // so the loop ends only when no step changes anything.
-        while self.formation.advance(working, &self.peers, &mut self.rng)
-            // This store lost its place as the newest, so it missed what the other store
-            // acknowledged. It continues under a new incarnation.
-            || (working.formed().is_some()
-                && self.changes.is_proven()
-                && !self.was_newest
-                && working.announce(self.node, self.incarnation))
-            || working.rejoin(self.node, self.incarnation, self.met.keys().copied())
-            || working.unite()
-            || self.joining.advance(now, working, &self.peers)
-            || self.changes.advance(now, working, &self.peers, &mut verdicts)
-            || self.intents.advance(now, working, &mut self.peers, &mut intended)
+        while self.formation.advance(&mut self.copies.working, &self.peers, &mut self.rng)
+            || self.announce_store()
+            || self.copies.working.rejoin(self.node, self.incarnation, self.met.keys().copied())
+            || self.copies.working.publish_target()
+            || self.joining.advance(now, &mut self.copies.working, &self.peers)
+            || self.changes.advance(now, &mut self.copies.working, &self.peers, &mut verdicts)
+            || self.intents.advance(now, &mut self.copies.working, &mut self.peers, &mut intended)
         {
             self.copies.version += 1;
         }
 
-        out.extend(
-            verdicts
-                .into_iter()
-                .map(|(request, verdict)| MetadataEffect::Verdict { request, verdict }),
-        );
-        out.extend(
-            intended
-                .into_iter()
-                .map(|(request, result)| MetadataEffect::Intended { request, result }),
-        );
+        for (request, verdict) in verdicts {
+            out.push(MetadataEffect::Verdict { request, verdict });
+        }
+        for (request, result) in intended {
+            out.push(MetadataEffect::Intended { request, result });
+        }
 
+        // The list of keyspaces that no majority has yet is written before the state that contains
+        // them. After a crash, this node thus never shows one of them too early.
         if !self.changes.spreading().eq(self.noted_spreading.iter().copied()) {
             self.noted_spreading = self.changes.spreading().collect();
             out.push(MetadataEffect::NoteSpreading(self.spreading_note()));
@@ -464,6 +476,20 @@ impl ClusterMetadata {
             let version = self.copies.version;
             out.push(MetadataEffect::Persist { version, state: self.copies.persist() });
         }
+
         self.exchange(now, out);
+    }
+
+    /// Records this store as its node's newest, if it is new. Returns whether the state has
+    /// changed.
+    ///
+    /// A store that was the newest before does not take its place back, because it has missed what
+    /// its replacement acknowledged. It must get a new incarnation first.
+    fn announce_store(&mut self) -> bool {
+        let working = &mut self.copies.working;
+        working.formed().is_some()
+            && self.changes.is_confirmed()
+            && !self.was_newest
+            && working.announce(self.node, self.incarnation)
     }
 }

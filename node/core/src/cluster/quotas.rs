@@ -1,12 +1,20 @@
 //! Storage quotas: decides whether a client's write may add to its keyspace and its collection.
 //!
-//! Shape: the limits come from the cluster metadata. The use is in the `ledger`, which the
-//! coordinator and the replica share, and which `rounds` of measurements keep current. A write to a
-//! keyspace without quotas takes no lock.
-//! Only live data counts against a limit. The `throttle` bounds deleted rows, and the removed parts
-//! of live ones.
-//! Source: docs/design/quotas.md. Units: uncompressed bytes of the keys and objects of one replica.
-//! Invariants: no write waits for a measurement. Only the side that admits a write checks it.
+//! A quota limits a *subtree*: a keyspace, or a collection with the collections below it. A
+//! *pattern* gives the same limit to each of many subtrees. The limits come from the cluster
+//! metadata. The use is in the `ledger`, which the coordinator and the replica share, and which
+//! `rounds` of measurements keep current. A write to a keyspace without quotas takes no lock.
+//!
+//! Only live data counts against a limit, so that deleting always helps. The `throttle` bounds what
+//! deletes leave behind.
+//!
+//! # Invariants
+//!
+//! - No write waits for a measurement, so a limit can be exceeded for a short time.
+//! - Only the node that admits a write checks it. If other replicas refused a write that one has
+//!   stored, they would differ for ever.
+//!
+//! Units: uncompressed bytes of the keys and objects of one replica. Source: docs/design/quotas.md.
 
 mod ledger;
 mod rounds;
@@ -75,11 +83,12 @@ impl Quotas {
     ) -> Result<(), RequestError> {
         let Some(keyspace) = self.limits.get(&key.keyspace()) else { return Ok(()) };
         let limits = self.limits_of(&key.place());
-        let key_bytes = key.as_bytes().len();
-        let excess = self.excess(now, &limits, key_bytes + delta.weight());
-        let is_live = |object: &Object| !is_deleted(object, key.keyspace());
+        let excess = self.excess(now, &limits, key.as_bytes().len() + delta.weight());
+
+        // At a limit, the outcome depends on what the write does to the object.
         if excess.is_some() || self.is_throttled(&limits) {
             let mut merged = merge(current, delta);
+            // A repeated write changes nothing, and must not fail.
             if merged == *current {
                 return Ok(());
             }
@@ -87,21 +96,12 @@ impl Quotas {
                 merged.prune_lww();
             }
 
-            // The removal of a few bytes can bring kilobytes about writes that never come.
-            let adds_little =
-                merged.history_weight() <= current.history_weight() + FAR_HISTORY_BYTES_MAX;
-            let frees = delta.is_removal() && adds_little && current.is_reduced_by(delta);
-            if let Some(Excess { error, is_far }) = excess {
-                let revives = is_live(&merged) && !is_live(current);
-                let marked = if frees { current.weight_marked_by(delta) } else { 0 };
-                let shrinks = || !revives && growth_bytes(current, &merged) <= marked;
-                // Concurrent replacements become siblings, so they could grow an object without
-                // end.
-                let may_pass = !is_far || frees || delta.is_removal() && shrinks();
-                let is_admitted = may_pass && (delta.is_small_removal() || shrinks());
-                if !is_admitted {
-                    return Err(error);
-                }
+            let write = MergedWrite { key, current, delta, merged: &merged };
+            let frees = write.frees_content();
+            if let Some(Excess { error, is_far }) = excess
+                && !write.may_pass_limit(frees, is_far)
+            {
+                return Err(error);
             }
             if self.is_throttled(&limits) {
                 let bytes = residue_bytes(key, &merged).saturating_sub(residue_bytes(key, current));
@@ -109,18 +109,7 @@ impl Quotas {
             }
         }
 
-        // This must not exceed the true growth, or a write could be refused below its limit.
-        let growth = if current.context().is_empty() {
-            if is_live(delta) {
-                (key_bytes + live_bytes(delta, delta.encode().len())) as i64
-            } else {
-                0
-            }
-        } else if delta.is_removal() || delta.has_removed_parts() {
-            i64::MIN
-        } else {
-            (delta.weight() as i64 - current.weight() as i64).min(0)
-        };
+        let growth = least_growth(key, current, delta);
         self.ledger().grow(now, &limits, growth);
         Ok(())
     }
@@ -226,6 +215,8 @@ impl Quotas {
         self.ledger().metrics()
     }
 
+    /// Notes an attempt to write `bytes`, and returns a limit that is reached, if any. One that is
+    /// far exceeded comes first.
     fn excess(&self, now: Instant, limits: &[SubtreeLimit], bytes: usize) -> Option<Excess> {
         let reached = limits.iter().filter_map(|limit| {
             let used = self.ledger().attempt(now, limit, bytes as u64);
@@ -246,6 +237,8 @@ impl Quotas {
         if !self.limits.contains_key(keyspace) {
             return Vec::new();
         }
+
+        // For the collection `a/b`, these are the keyspace itself, `a` and `a/b`.
         let ends = (0..=collection.len()).filter(|end| {
             *end == 0 || collection.get(*end).is_none_or(|next| SEPARATORS.contains(next))
         });
@@ -283,6 +276,60 @@ impl Quotas {
     }
 }
 
+/// A write to a subtree that is full or throttled, with the object before and after it.
+struct MergedWrite<'a> {
+    key: &'a RowKey,
+    current: &'a Object,
+    delta: &'a Object,
+    merged: &'a Object,
+}
+
+impl MergedWrite<'_> {
+    /// Returns whether the write is a removal that really frees space.
+    fn frees_content(&self) -> bool {
+        // A removal of a few bytes could bring a context of kilobytes, about writes that never
+        // come.
+        let adds_little =
+            self.merged.history_weight() <= self.current.history_weight() + FAR_HISTORY_BYTES_MAX;
+        self.delta.is_removal() && adds_little && self.current.is_reduced_by(self.delta)
+    }
+
+    /// Returns whether the write is admitted although a limit is reached. That is so for small
+    /// removals, and for writes that make the object no larger.
+    fn may_pass_limit(&self, frees: bool, is_far: bool) -> bool {
+        let Self { key, current, delta, merged } = *self;
+        let keyspace = key.keyspace();
+        let revives = !is_deleted(merged, keyspace) && is_deleted(current, keyspace);
+        // Removing an element from an array adds a mark, which does not count as growth.
+        let marked = if frees { current.weight_marked_by(delta) } else { 0 };
+        let shrinks = || !revives && growth_bytes(current, merged) <= marked;
+
+        // Far above the limit only removals pass. Concurrent replacements become siblings, so they
+        // could grow an object without end, although each looks harmless.
+        if is_far && !(frees || (delta.is_removal() && shrinks())) {
+            return false;
+        }
+        delta.is_small_removal() || shrinks()
+    }
+}
+
+/// Returns a lower bound for the bytes that a write adds. The estimate of the use must not be too
+/// high, or a write could be refused below its limit.
+fn least_growth(key: &RowKey, current: &Object, delta: &Object) -> i64 {
+    let is_new_row = current.context().is_empty();
+    if is_new_row && is_deleted(delta, key.keyspace()) {
+        0
+    } else if is_new_row {
+        (key.as_bytes().len() + live_bytes(delta, delta.encode().len())) as i64
+    } else if delta.is_removal() || delta.has_removed_parts() {
+        // A removal can free any amount, so the estimate falls to zero.
+        i64::MIN
+    } else {
+        // The delta may replace all of the object.
+        (delta.weight() as i64 - current.weight() as i64).min(0)
+    }
+}
+
 /// Returns the growth of an object or that of its live data, whichever is greater.
 fn growth_bytes(old: &Object, new: &Object) -> usize {
     let before = old.encode().len();
@@ -294,9 +341,9 @@ fn live_bytes(object: &Object, encoded_bytes: usize) -> usize {
     encoded_bytes - object.removed_bytes(encoded_bytes)
 }
 
-/// A use is far above its limit at twice the limit, but not before one value of the largest size is
-/// too much.
+/// A use is *far* above its limit when it exceeds it by the limit again, and by at least this much.
+/// So one large value does not put a small quota far above.
 const FAR_BYTES_MIN: u64 = 1 << 20;
-/// The history that a removal may then add: its own actor, and a few writes that this replica has
-/// missed.
+/// Most bytes that a removal may add to an object's context and still count as freeing space:
+/// enough for its own actor, and a few writes that this replica has missed.
 const FAR_HISTORY_BYTES_MAX: usize = 128;

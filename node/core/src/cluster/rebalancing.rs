@@ -1,30 +1,41 @@
-//! Rebalancing: takes this node from one layout to the next, and lets it catch up after a loss.
+//! Rebalancing: takes this node from one layout to the next, and lets it catch up after the loss of
+//! its data.
 //!
-//! Shape: a *check* (`steps`) runs when views or connections have changed, and when the last pull
-//! that a step needs is done. It takes every step that the durable cluster metadata allows:
+//! Suppose that n4 joins n1, n2 and n3. Both layouts are now active, and requests need a quorum in
+//! each. No node directs the move. Each one takes its own steps, and *attests* them: it records
+//! them in the cluster metadata.
 //!
-//! - attest that this store knows the active layouts (it is *fenced*);
-//! - choose the partitions to pull, and the nodes to pull them from;
-//! - attest that this store has pulled enough (it is *synced*);
-//! - ask for a layout that names this store, once it has caught up;
-//! - retire an older layout when nothing depends on it any more.
+//! 1. Each node stores the new layout, and attests that it is *fenced*: it now refuses requests
+//!    that do not know that layout.
+//! 2. n4 *pulls* each of its partitions from P fenced old holders, and attests that it is *synced*.
+//!    P = N - W + 1 holders have every acknowledged write among them.
+//! 3. Any node that sees enough of these attestations *retires* the old layout
+//!    (`ring::rebalancing`).
+//! 4. The old holders hand over and delete the partitions that they no longer own (`dropped`).
 //!
-//! There are two reasons to pull a partition. It is *incoming* if it moves here from an older
-//! layout: then it is pulled from P fenced holders of that layout. It is *recovered* if an active
-//! layout names an earlier store of this node: then it is pulled from P other holders that have met
-//! this store.
-//! P is N - W + 1: so many holders have every acknowledged write among them. To *attest* a step is
-//! to record it in the cluster metadata. Two stores have *met* when they have exchanged that state
-//! durably (`ClusterMetadata::has_met`).
+//! A node that has lost its data *recovers* in nearly the same way. It pulls its partitions from P
+//! other holders that know of the loss, and then publishes a layout that names its new store.
+//! `catching_up` decides which requests it serves meanwhile. If its region has too few complete
+//! holders, it also pulls from the other regions (a *refill*). If too few are left anywhere,
+//! `lost_votes` applies.
 //!
-//! Holders are counted in this node's replica set. If that is short of complete ones, it is
-//! *refilled*: both kinds of pull then also need P holders of every other set.
+//! `steps` takes every step that is possible. This *check* runs when the metadata or the reachable
+//! nodes have changed, and when the last pull of a step is done. The pulls themselves are done by
+//! anti-entropy.
 //!
-//! `catching_up` decides which requests are served meanwhile, and `dropped` deletes the partitions
-//! that moved away. `lost_votes` holds the steps back that would let a store vote after most
-//! holders have lost their data.
-//! Source: docs/design/layouts.md#rebalancing; the numbers are in `ring::numbers`.
-//! Invariants: pulls for one target do not count for another; a node attests only what is durable.
+//! # Invariants
+//!
+//! - A node attests only progress that is durable, because other nodes delete their copies on its
+//!   word.
+//! - A node that may have lost a key never says that the key is absent, because a client would
+//!   believe it.
+//! - A layout stays until every new holder has pulled, and a partition until every owner has its
+//!   content. So a planned change never lowers the number of copies.
+//! - No layout names a store whose Paxos votes cannot be recovered, because it could grant a lock
+//!   that is held. Only an operator can accept that.
+//! - Incoming pulls count for one target only, because more may be written before the next.
+//!
+//! Source: Dynamo §4.9; docs/design/layouts.md#rebalancing. `ring::numbers` has the quorums.
 
 mod catching_up;
 mod dropped;
@@ -118,7 +129,8 @@ impl Rebalancing {
         &self.lost_votes
     }
 
-    /// Returns the partitions that this node gave away, and must still compare with their owners.
+    /// Returns the partitions that have moved to other nodes, and that this node must still compare
+    /// with their owners (its *leftovers*).
     pub(crate) const fn unsynced_leftovers(&self) -> &BTreeSet<Partition> {
         &self.dropped.unsynced_leftovers
     }

@@ -1,15 +1,41 @@
-//! Placement: which nodes hold which partition under a layout.
+//! Placement: which nodes hold which key.
 //!
-//! Everything here is a pure function of a layout: the preference lists, the quorum numbers of a
-//! replication class, and what must move from one layout to the next. There are no messages, no
-//! time and no randomness.
-//! Shape: `Ring::new(layout)`, then `preference` for all holders, or `sets` for quorums. Placement
-//! tables are computed at first use and cached by list of regions and number of replicas. `Rings`
-//! has the rings of all active layouts, the target's first. `RebalancingStep` is the rebalancing
-//! from an older layout to the target.
-//! Source: docs/design/layouts.md#placement.
-//! Invariants: every node computes the same map from the same intent; if a node joins and leaves
-//! again, the old map returns; the ring never decides which nodes are in a layout.
+//! A key is hashed to one of 256 *partitions*. Each partition has a *preference list*, which orders
+//! the nodes. The first N are its *primaries*, also called its owners or holders: they store its
+//! keys. The others are its *fallbacks*, which keep writes as hints while a primary is down. With
+//! five nodes and N = 3, the lists could begin like this:
+//!
+//! ```text
+//! partition   primaries    fallbacks
+//!     0       n4 n1 n2     n5 n3
+//!     1       n2 n5 n3     n1 n4
+//! ```
+//!
+//! The lists follow from the *layout*, the list of nodes with their weights and zones. Call
+//! `Ring::new(layout)`, and then `Ring::preference(partition)`. `placement` has the algorithm. The
+//! keyspaces that have the same N, R and W form a *replication class*, and share their partitions.
+//!
+//! Two features build on this, and the plain case needs neither:
+//!
+//! - *Regions.* A partition has N primaries in each region that stores it, and quorums are counted
+//!   within such a *replica set* (`Ring::sets`, `replica_sets`). An *area* is the list of regions
+//!   that store a keyspace. A cluster without regions has one area and one set.
+//! - *Changes of the layout.* While data moves, several layouts are active. `Rings` has a ring for
+//!   each, and `RebalancingStep` says what must move from an older one to the newest, the *target*.
+//!
+//! # Invariants
+//!
+//! - Placement is a pure function of the layout, because all nodes must reach the same lists
+//!   without asking each other. So if a node joins and leaves again, the old lists return.
+//! - The lists do not depend on which nodes are up, or else every failure would move data.
+//! - The function must not change between versions, or existing clusters would have to move their
+//!   data. A test holds a hash of its result.
+//!
+//! Source: Dynamo §4.2 and §4.3, with the fixed, equal partitions of strategy 3 in §6.2;
+//! docs/design/layouts.md#placement. Dynamo places nodes on a circle, and walks it clockwise to
+//! build a preference list. Shoal keeps the name "ring", but has no circle: it ranks the nodes for
+//! each partition by rendezvous hashing. So no tokens have to be stored or handed out, and weights
+//! and zones can be respected.
 
 mod assignment;
 mod numbers;
@@ -38,15 +64,17 @@ use self::replica_sets::AreaRing;
 #[derive(Clone, Debug)]
 pub struct Ring {
     layout: Layout,
-    /// By number. Equal lists of regions share their tables.
+    /// The placement in each area, by the area's number. Area 0 is the default and always exists.
     areas: BTreeMap<u8, AreaRings>,
-    /// For a number that no area has, as in the class of a keyspace that is being created.
+    /// A placement without nodes, for an area that this layout does not have. A keyspace that is
+    /// being created can name one.
     no_area: Arc<AreaRing>,
     /// Returned for a partition index that does not exist.
     no_nodes: PreferenceList,
 }
 
-/// The placements of one area, by the kind of the keyspace.
+/// The placements of one area. Consistent keyspaces can be kept in fewer of its regions than those
+/// whose replicas merge.
 #[derive(Clone, Debug)]
 struct AreaRings {
     merging: Arc<AreaRing>,
@@ -54,15 +82,20 @@ struct AreaRings {
 }
 
 impl Ring {
+    /// Creates the ring of a layout. The preference lists are computed when they are first needed.
     #[must_use]
     pub fn new(layout: Layout) -> Self {
+        // The intent is the part of a layout that operators decide: the nodes and the areas.
         let intent = layout.intent();
-        let mut areas = BTreeMap::new();
-        let mut shared = BTreeMap::new();
+
+        // Computing a placement is costly, so equal lists of regions share one.
+        let mut by_regions = BTreeMap::new();
         let mut ring_of = |regions: &[String]| {
-            let ring = shared.entry(regions.to_vec());
+            let ring = by_regions.entry(regions.to_vec());
             Arc::clone(ring.or_insert_with(|| Arc::new(AreaRing::new(intent, regions))))
         };
+
+        let mut areas = BTreeMap::new();
         for number in intent.areas.keys().copied().chain([0]) {
             let merging = ring_of(intent.regions_of(number));
             let consistent = ring_of(intent.consistent_regions_of(number));
@@ -72,18 +105,27 @@ impl Ring {
         Self { layout, areas, no_area, no_nodes: PreferenceList::default() }
     }
 
-    /// Takes the target's placement for the areas that are newer than this layout. No write depends
-    /// on this layout there, so it needs no quorum of its own, and nothing moves.
-    fn adopt_new_areas(&mut self, target: &Self) {
-        for (number, record) in &target.layout.intent().areas {
-            if self.layout.intent().areas.get(number).map_or(0, |own| own.generation)
-                < record.generation
-            {
-                self.areas.insert(*number, target.areas[number].clone());
-            }
-        }
+    /// Returns the preference list of a partition; an empty one if the index does not exist. With
+    /// regions, it has the nodes of all its replica sets.
+    pub fn preference(&self, partition: Partition) -> &PreferenceList {
+        self.placement(partition.class).preference(partition.index).unwrap_or(&self.no_nodes)
     }
 
+    /// Returns the preference lists of all partitions of a replication class. Classes that differ
+    /// only in R and W share them.
+    pub fn placement(&self, class: ReplicationClass) -> &Placement {
+        self.area(class).placement(class)
+    }
+
+    #[must_use]
+    pub const fn layout(&self) -> &Layout {
+        &self.layout
+    }
+}
+
+// Regions.
+impl Ring {
+    /// Returns the placement in the regions that store a replication class.
     fn area(&self, class: ReplicationClass) -> &AreaRing {
         match self.areas.get(&class.area) {
             Some(rings) if class.is_spread => &rings.consistent,
@@ -92,29 +134,20 @@ impl Ring {
         }
     }
 
-    /// Returns whether the area of a class is newer than this layout. Its holders need not be
-    /// members here.
-    #[must_use]
-    pub fn predates(&self, class: ReplicationClass, target: &Self) -> bool {
-        let generation = |ring: &Self| {
-            ring.layout.intent().areas.get(&class.area).map_or(0, |one| one.generation)
-        };
-        generation(self) < generation(target)
-    }
-
     /// Returns the regions of a class that have members, in the order of its area.
     pub fn regions(&self, class: ReplicationClass) -> impl Iterator<Item = &str> {
         self.area(class).regions()
     }
 
-    /// Returns the first region of a class whose area has lost all its members.
+    /// Returns the first region of a class's area, if the area has lost all its members.
     pub(crate) fn removed_region(&self, class: ReplicationClass) -> Option<&str> {
         let first = self.layout.intent().area(class.area)?.regions.first()?;
         // An area without members has one empty set, whose region has no name.
         (!first.is_empty() && self.regions(class).all(str::is_empty)).then_some(first.as_str())
     }
 
-    /// Returns the replica sets of a partition, in the order of its area. There is at least one.
+    /// Returns the replica sets of a partition, in the order of its area's regions. There is at
+    /// least one.
     pub fn sets(
         &self,
         partition: Partition,
@@ -122,8 +155,8 @@ impl Ring {
         self.area(partition.class).sets(partition.class, partition.index)
     }
 
-    /// Returns the set in which a coordinator in `region` counts: that of its region, or else the
-    /// first one.
+    /// Returns the replica set in which a coordinator in `region` counts its quorum: that of its
+    /// region, or the first one if its region does not store the partition.
     #[must_use]
     pub fn own_set(&self, partition: Partition, region: &str) -> ReplicaSet<'_> {
         let mut sets = self.sets(partition);
@@ -131,28 +164,36 @@ impl Ring {
         sets.find(|set| set.region == region).unwrap_or(first)
     }
 
-    /// Returns the set in which a node is an owner.
+    /// Returns the replica set in which a node is a primary of the partition, if it is one.
     #[must_use]
     pub fn set_of(&self, partition: Partition, node: NodeId) -> Option<ReplicaSet<'_>> {
         self.sets(partition).find(|set| set.primaries.contains(&node))
     }
+}
 
+// Changes of the layout.
+impl Ring {
+    /// Returns whether the area of a class was created after this layout. No data of the class was
+    /// ever written under this layout then.
     #[must_use]
-    pub const fn layout(&self) -> &Layout {
-        &self.layout
+    pub fn predates(&self, class: ReplicationClass, target: &Self) -> bool {
+        self.area_generation(class.area) < target.area_generation(class.area)
     }
 
-    /// Returns the preference lists of all partitions of a replication class. Replication classes
-    /// that differ only in quorums share them. A replication class with more than `REPLICAS_MAX`
-    /// replicas, which no keyspace can have, gets that many.
-    pub fn placement(&self, class: ReplicationClass) -> &Placement {
-        self.area(class).placement(class)
+    /// Takes the target's placement for the areas that were created after this layout. This layout
+    /// then demands no other quorum than the target for them, and nothing has to move.
+    fn adopt_new_areas(&mut self, target: &Self) {
+        for (number, record) in &target.layout.intent().areas {
+            if self.area_generation(*number) < record.generation {
+                self.areas.insert(*number, target.areas[number].clone());
+            }
+        }
     }
 
-    /// Returns the preference list of a partition, with the nodes of all its sets; an empty one if
-    /// the index does not exist.
-    pub fn preference(&self, partition: Partition) -> &PreferenceList {
-        self.placement(partition.class).preference(partition.index).unwrap_or(&self.no_nodes)
+    /// Returns the generation of an area's number, which grows whenever the number is given to a
+    /// new area; 0 if this layout does not have it.
+    fn area_generation(&self, number: u8) -> u64 {
+        self.layout.intent().areas.get(&number).map_or(0, |record| record.generation)
     }
 }
 

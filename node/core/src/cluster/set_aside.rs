@@ -1,9 +1,13 @@
-//! Decides when the files of an outdated or damaged data directory are set aside, so that the node
-//! catches up.
+//! Decides when a node moves its outdated or damaged files aside, and starts empty.
 //!
-//! Shape: the node probes the members with a request of repair. A node refuses that if it is
-//! outdated, or if a store has failed.
+//! A directory is *outdated* if it has missed a purge of tombstones, so that it could bring deleted
+//! values back. A *damaged* one cannot be read. Either way the remedy is to start empty and catch
+//! up. But the files may have the last copy of a write, so the node first *probes* the other
+//! members with a request of repair. A member serves that only if its own store works and is not
+//! outdated.
+//!
 //! Source: docs/design/tombstone-gc.md#outdated-directories, docs/design/storage.md#damaged-stores.
+//!
 //! Invariant: the files stay in place until each of the node's partitions has other holders that
 //! are complete: one if the files are outdated, and all that catching up needs if they are damaged.
 
@@ -15,7 +19,7 @@ use shoal_protocol::member::MemberCondition;
 use shoal_protocol::time::Instant;
 
 use super::rebalancing::RebalancingView;
-use super::ring::partitions;
+use super::ring::{Ring, partitions};
 use crate::rules::Rule;
 
 /// Why a node ends by itself.
@@ -66,6 +70,7 @@ impl SetAside {
         (!std::mem::replace(&mut self.has_ended, true)).then_some(ending)
     }
 
+    /// Returns how the node must end, if it may end now.
     fn ending(&self, view: &RebalancingView<'_>) -> Option<Ending> {
         let only_copy = || self.damaged.clone().map(|damaged| Ending::OnlyCopy { damaged });
         let Some(rings) = view.rings else { return only_copy() };
@@ -73,18 +78,7 @@ impl SetAside {
 
         let mut is_covered = true;
         for ring in rings.iter() {
-            // A damaged node cannot store newer layouts, so it believes a member that has caught up
-            // since. A named store counts in any condition, because it may need this node to
-            // confirm its directory.
-            let is_complete = |node: NodeId| {
-                let named = ring.layout().stores().get(&node).map(|store| store.incarnation);
-                self.current.contains(&node)
-                    && view.alive.contains(&node)
-                    && view.gossip.member(node).is_some_and(|member| {
-                        matches!(member.condition, MemberCondition::Working | MemberCondition::Slow)
-                            || Some(member.incarnation) == named
-                    })
-            };
+            let is_complete = |node: NodeId| self.is_complete(view, ring, node);
             for partition in view.metadata.state().classes().into_iter().flat_map(partitions) {
                 let Some(own) = ring.set_of(partition, view.me) else { continue };
                 let holders = &ring.preference(partition).primaries;
@@ -113,7 +107,26 @@ impl SetAside {
             damaged: self.damaged.clone(),
         })
     }
+
+    /// Returns whether another member has served a probe, and has all its data.
+    fn is_complete(&self, view: &RebalancingView<'_>, ring: &Ring, node: NodeId) -> bool {
+        if !self.current.contains(&node) || !view.alive.contains(&node) {
+            return false;
+        }
+        let Some(member) = view.gossip.member(node) else { return false };
+
+        // A damaged node cannot store newer layouts. So it believes a member that says it is
+        // complete, even with another store than the known layout names.
+        let says_complete =
+            matches!(member.condition, MemberCondition::Working | MemberCondition::Slow);
+        // The named store counts in any condition. It may call itself incomplete only because it
+        // needs this node to confirm its directory.
+        let named = ring.layout().stores().get(&node).map(|store| store.incarnation);
+        says_complete || Some(member.incarnation) == named
+    }
 }
 
-/// Time between two probes of a node. Guess: short compared with catching up.
+/// Time between two probes of a node. Guess: short compared with catching up. With less, the probes
+/// would load the other nodes, and late responses would miss their round; with more, the node would
+/// stay out of service longer.
 const PROBE_PERIOD: Duration = Duration::from_secs(2);

@@ -1,14 +1,20 @@
-//! Slow nodes: finds out whether this node is much slower than its neighbors, so that other
-//! replicas propose for its keys.
+//! Finds out whether this node is much slower than its neighbors, so that other replicas run Paxos
+//! for its keys.
 //!
-//! Shape: once or twice a second, each node times two neighbors in its region at the same moment.
-//! One that is late again and again, compared with the other, is told so. It then calls itself
-//! slow, and gossip spreads that. So all nodes choose the same proposers, without an agreement. A
-//! comparison cancels what both measurements share: the distance between zones, a busy cluster, and
-//! the slowness of the node that measures.
+//! A node that is slow but alive passes the failure detector, and delays every request that it
+//! proposes. So once or twice a second, each node times two neighbors in its region at the same
+//! moment. Comparing the two cancels what both share: the distance between zones, a busy cluster,
+//! and the slowness of the node that measures. A neighbor that is late again and again is told so.
+//! It then calls itself slow, and gossip spreads that.
+//!
 //! Source: docs/design/conditional-writes.md#slow-nodes; Huang et al. (2017), "Gray failure".
-//! Invariant: this is a hint. A wrong verdict moves proposers, and costs each of their keys a
-//! prepare.
+//!
+//! # Invariants
+//!
+//! - Only the node itself says that it is slow. If each node judged for itself, they would choose
+//!   different proposers for a key, which would compete.
+//! - Safety does not depend on the verdict. A wrong one moves proposers, which costs each of their
+//!   keys one more round trip.
 
 use std::time::Duration;
 
@@ -73,6 +79,7 @@ impl SlowNodes {
             other.judge(timings[1], timings[0]);
         }
 
+        // A neighbor that stays keeps its history.
         let known = self.neighbors.into_iter().flatten();
         let neighbor = |node| {
             let new = Neighbor { node, timing: None, late_bits: 0, is_slow: false };

@@ -1,38 +1,46 @@
-//! Requests of clients: admits each one, and passes it to the part of the node that responds to it.
+//! Requests of clients: admits each one, and passes it to the part of the node that serves it.
 //!
-//! Requests for data go to the coordinator. Changes of keyspaces, layouts and credentials go to the
-//! cluster metadata. Other requests are served by the node itself, some of them after asking all
-//! nodes.
-//! Source: docs/design/admission.md.
+//! A get or a put takes three steps here, all in `Node::client_call`:
+//!
+//! 1. *Admit it.* The caller's token must be valid, and the node must have capacity for one more
+//!    request of that caller.
+//! 2. *Check that the keyspace is known.* If it is not, `lookups` first asks the other nodes.
+//! 3. *Start it* in the coordinator, which checks the rights for the key and asks the replicas.
+//!
+//! Other requests are admitted in the same way. `admin` serves those about keyspaces and access,
+//! and `cluster_requests` those about the cluster.
+//!
+//! Source: Dynamo §4.5 and §6.4; docs/design/admission.md. Shoal differs in two ways. Dynamo
+//! forwards a write to a node of the key's preference list; here the node that receives a request
+//! always coordinates it (docs/decisions/0004). And Dynamo trusts its clients (§2.1), while Shoal
+//! authenticates them and limits what each one may use.
 
 pub(super) mod access;
+pub(super) mod accounts;
 mod admin;
+mod cluster_requests;
 pub(super) mod cluster_work;
 pub(super) mod lookups;
 mod pauses;
 mod policy;
+mod redirects;
 mod sessions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use shoal_protocol::access::Right;
-use shoal_protocol::address::Place;
 use shoal_protocol::client::{
     AccessRequest, ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest,
 };
 use shoal_protocol::error::{RequestError, Resource};
-use shoal_protocol::id::Tenant;
-use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::time::{Instant, Now};
 
 use super::step::StepContext;
 use super::{Caller, ClientTag, ConnectionId, Effect, Node};
-use crate::admission::{Account, Budget, Reservation, is_small};
-use crate::cluster::metadata::IntentCommand;
-use crate::coordinator::{Call, GroupCall, names, residency};
+use crate::admission::{Account, is_small};
+use crate::coordinator::Call;
 use crate::decommission::DRAINING;
-use crate::report::{self, GatherRequest, Topic};
+use crate::report;
 
 /// A client that waits for a response until a deadline.
 #[derive(Clone, Copy, Debug)]
@@ -51,33 +59,37 @@ impl Node {
         call: ClientCall,
     ) {
         self.requests_count += 1;
-        match self.admit_call(cx.now, caller, call) {
-            // Another node may know a keyspace that was created a moment ago.
-            Ok(call) if self.names_unknown(&call.request) => {
-                self.look_up(cx.now, tag, call, cx.out)
-            }
-            Ok(call) => self.begin(cx, tag, call),
-            Err(error) => respond(tag, Err(error), cx.out),
+        let call = match self.admit_call(cx.now, caller, call) {
+            Ok(call) => call,
+            Err(error) => return respond(tag, Err(error), cx.out),
+        };
+
+        // The keyspace may have been created at another node a moment ago. The request waits while
+        // the other nodes are asked, and then continues with `start_request`.
+        if self.names_unknown_keyspace(&call.request) {
+            return self.look_up(cx.now, tag, call, cx.out);
         }
+
+        self.start_request(cx, tag, call);
     }
 
-    /// Carries out an admitted request, after its keyspaces were looked up.
-    pub(super) fn begin(
+    /// Passes an admitted request to the part of the node that serves it.
+    pub(super) fn start_request(
         &mut self,
         cx: &mut StepContext<'_>,
         tag: ClientTag,
         call: Call<ClientRequest>,
     ) {
-        let now = cx.now;
-        let out = &mut *cx.out;
         let (client, request) = call.split();
-        let waiting = WaitingClient { tag, deadline: client.deadline };
         match request {
+            // The plain case: one read, write, scan or watch.
             ClientRequest::Data(request) => {
                 self.run_coordinator(cx, |coordinator, view, effects| {
                     coordinator.start(view, tag, client.with(request), effects);
                 })
             }
+
+            // Requests for several keys.
             ClientRequest::Batch(items) => {
                 self.run_coordinator(cx, |coordinator, view, effects| {
                     coordinator.start_batch(view, tag, client.with(items), effects);
@@ -93,47 +105,97 @@ impl Node {
                     coordinator.start_turn(view, tag, client.with(*request), effects);
                 })
             }
-            ClientRequest::Access(AccessRequest::Group(request)) => {
-                let call =
-                    client.with(GroupCall { request: *request, policy: self.policy().clone() });
-                self.run_coordinator(cx, |coordinator, view, effects| {
-                    coordinator.start_group(view, tag, call, effects)
-                });
-            }
+
+            // Administration.
             ClientRequest::Keyspace(request) => {
-                self.manage_keyspaces(now, tag, client.with(request), out)
+                self.manage_keyspaces(cx.now, tag, client.with(request), cx.out)
             }
             ClientRequest::Cluster(request) => {
-                self.manage_cluster(now, tag, client.with(request), out)
+                self.manage_cluster(cx.now, tag, client.with(request), cx.out)
             }
-            ClientRequest::Access(AccessRequest::List) => {
-                respond(tag, Ok(self.credentials_report()), out)
-            }
-            ClientRequest::Access(AccessRequest::Add(credential)) => {
-                self.intend(now, waiting, IntentCommand::Register(credential), out);
-            }
-            ClientRequest::Access(AccessRequest::Policy) => {
-                respond(tag, Ok(self.policy_report()), out)
-            }
-            ClientRequest::Access(AccessRequest::SetPolicy(json)) => {
-                self.intend(now, waiting, IntentCommand::SetPolicy(json), out);
-            }
-            ClientRequest::Access(AccessRequest::Caller) => {
-                respond(tag, Ok(ClientResponse::Caller(Box::new(client.rights.describe()))), out);
-            }
-            ClientRequest::Access(AccessRequest::Limits) => {
-                respond(tag, Ok(self.limits_report()), out)
-            }
-            ClientRequest::Access(AccessRequest::SetLimits { name, change }) => {
-                self.intend(now, waiting, IntentCommand::SetLimits(name, change), out);
-            }
-            ClientRequest::Access(AccessRequest::Revoke { id }) => {
-                self.intend(now, waiting, IntentCommand::Revoke(id), out);
-            }
+            ClientRequest::Access(request) => self.manage_access(cx, tag, client.with(request)),
         }
     }
 
-    /// Ends the requests of clients that have gone.
+    /// Checks a request against the caller's rights and this node's limits. Returns it together
+    /// with what later steps must know of the client.
+    fn admit_call(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        call: ClientCall,
+    ) -> Result<Call<ClientRequest>, RequestError> {
+        let timeout_ms = call.deadline_ms.min(DEADLINE_MS_MAX);
+        let deadline = now.instant + Duration::from_millis(u64::from(timeout_ms));
+        let authorized = self.authorize(now, &caller.principal, &call.request);
+
+        // A request that is not authorized costs time, too. So it is charged to its tenant, and
+        // counts against the tenant's rate, before it is refused.
+        let account = self.account_of(caller);
+        self.cpu.quantum.spend(account.tenant(), 0);
+        account.admit_request(now.instant, &call.request)?;
+        authorized?;
+
+        let rights = caller.principal.rights.clone();
+        let call =
+            Call { session: caller.session, rights, account, deadline, request: call.request };
+        self.check_available(now, &call)?;
+        Ok(call)
+    }
+
+    /// Checks that this node can take a request now. After an error, the client may try again later
+    /// or at another node.
+    fn check_available(
+        &mut self,
+        now: Now,
+        call: &Call<ClientRequest>,
+    ) -> Result<(), RequestError> {
+        let Call { account, request, rights, .. } = call;
+
+        // The status is how an operator finds out why other requests are refused.
+        if matches!(request, ClientRequest::Cluster(ClusterRequest::Status)) {
+            return Ok(());
+        }
+
+        // Before the cluster has formed, only the list of members can be shown.
+        if self.cluster.rings.is_none()
+            && !matches!(request, ClientRequest::Cluster(ClusterRequest::MemberViews))
+        {
+            return Err(self.not_serving());
+        }
+
+        // A node that is about to stop sends its clients to other nodes.
+        if self.decommission.is_draining() && is_refused_while_draining(request) {
+            return Err(RequestError::NotServing { reason: DRAINING.into() });
+        }
+
+        self.check_requests_count(account)?;
+        self.cluster_work.admit(now.instant, account.tenant(), rights, request)
+    }
+
+    /// Checks that a client may begin one more request.
+    pub(super) fn check_requests_count(&self, account: &Account) -> Result<(), RequestError> {
+        // Requests wait in four places. Watches that wait for a change do not count.
+        let in_flight = self.coordinator.in_flight()
+            + self.lookups.len()
+            + self.reports.len()
+            + self.routing.metadata_calls.changes.len();
+        let count_max = self.config.limits.requests_max;
+        let own = account.requests();
+
+        // A client with few requests is admitted however many others have. A fixed reserve would
+        // not protect it, because a batch is admitted as one request and then counts as many. The
+        // memory budget still bounds the requests of many such clients.
+        let has_few = is_small(count_max, own.subject + 1)
+            && (own.subject == 0 || own.credential / 2 < count_max);
+        if has_few || own.admits(count_max, in_flight, 1) {
+            Ok(())
+        } else {
+            Err(RequestError::overloaded(Resource::Requests))
+        }
+    }
+
+    /// Ends the requests of clients whose connections have closed, wherever they wait.
     pub(super) fn clients_gone(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -144,221 +206,16 @@ impl Node {
         let is_gone = |tag: ClientTag| connections.contains(&tag.connection);
         self.run_coordinator(cx, |coordinator, _, _| coordinator.forget(now, is_gone));
         self.lookups.forget(is_gone);
-        self.gatherings.forget(|tag| is_gone(*tag));
+        self.reports.forget(|tag| is_gone(*tag));
     }
 
+    /// Returns the account in which a caller's memory and requests are counted.
     pub(super) fn account_of(&mut self, caller: &Caller) -> Account {
         self.accounts.of(&self.budget, caller.principal.tenant)
     }
 
-    /// Checks a request against the caller's rights and this node's limits.
-    fn admit_call(
-        &mut self,
-        now: Now,
-        caller: &Caller,
-        call: ClientCall,
-    ) -> Result<Call<ClientRequest>, RequestError> {
-        let deadline =
-            now.instant + Duration::from_millis(u64::from(call.deadline_ms.min(DEADLINE_MS_MAX)));
-        let refusal = self.permit(now, &caller.principal, &call.request).err();
-        let account = self.account_of(caller);
-        self.cpu.quantum.spend(account.tenant(), 0);
-        let refusal = account.admit_request(now.instant, &call.request).err().or(refusal);
-        let rights = caller.principal.rights.clone();
-        let call =
-            Call { session: caller.session, rights, account, deadline, request: call.request };
-        refusal.or_else(|| self.not_now(now, &call)).map_or(Ok(call), Err)
-    }
-
-    /// Returns the reason to refuse a request before any work is done for it, if there is one.
-    fn not_now(&mut self, now: Now, call: &Call<ClientRequest>) -> Option<RequestError> {
-        let Call { account, request, rights, .. } = call;
-        if matches!(request, ClientRequest::Cluster(ClusterRequest::Status)) {
-            return None;
-        }
-        if self.cluster.rings.is_none()
-            && !matches!(request, ClientRequest::Cluster(ClusterRequest::MemberViews))
-        {
-            return Some(self.not_serving());
-        }
-        let is_watch = matches!(request, ClientRequest::Data(DataRequest::Watch(_)));
-        if self.decommission.is_draining()
-            && matches!(
-                request,
-                ClientRequest::Data(_)
-                    | ClientRequest::Batch(_)
-                    | ClientRequest::Transaction(_)
-                    | ClientRequest::Turn(_)
-                    | ClientRequest::Access(AccessRequest::Group(_))
-            )
-            && !is_watch
-        {
-            return Some(RequestError::NotServing { reason: DRAINING.into() });
-        }
-        if let Err(error) = self.check_requests_count(account) {
-            return Some(error);
-        }
-        self.cluster_work.admit(now.instant, account.tenant(), rights, request).err()
-    }
-
-    /// Checks that a client may begin one more request.
-    pub(super) fn check_requests_count(&self, account: &Account) -> Result<(), RequestError> {
-        let waiting =
-            self.lookups.len() + self.gatherings.len() + self.routing.metadata_calls.changes.len();
-        // Watches that wait for a change do not count.
-        let in_flight = self.coordinator.in_flight() + waiting;
-        let count_max = self.config.limits.requests_max;
-        let own = account.requests();
-        // Batches and the reads for watches take a client beyond the limit, and could use up a
-        // reserve. The memory budget bounds the requests of many small clients.
-        let is_modest = is_small(count_max, own.subject + 1)
-            && (own.subject == 0 || own.credential / 2 < count_max);
-        let has_capacity = is_modest || own.admits(count_max, in_flight, 1);
-        if has_capacity { Ok(()) } else { Err(RequestError::overloaded(Resource::Requests)) }
-    }
-
-    fn manage_cluster(
-        &mut self,
-        now: Now,
-        tag: ClientTag,
-        call: Call<ClusterRequest>,
-        out: &mut Vec<Effect>,
-    ) {
-        let (client, request) = call.split();
-        let waiting = WaitingClient { tag, deadline: client.deadline };
-        let about = |topic, reservation| GatherRequest {
-            tag,
-            deadline: client.deadline,
-            topic,
-            reservation,
-        };
-
-        match request {
-            // Only a client that may ask for the views of all members can make this node ask them.
-            // A status is never refused for load, so a busy node responds with its own view.
-            ClusterRequest::Status
-                if client.rights.check_everywhere(Right::Read).is_ok()
-                    && self.gatherings.len() < STATUS_GATHERINGS_MAX
-                    && self.gatherings.admit_status(now.instant, client.account.tenant()) =>
-            {
-                let topic = Topic::Status(Box::new(self.status_for(now.instant, &client.rights)));
-                let deadline = client.deadline.min(now.instant + self.status_timeout());
-                self.gather(now, GatherRequest { tag, deadline, topic, reservation: None }, out);
-            }
-            ClusterRequest::Status => respond(
-                tag,
-                Ok(ClientResponse::Status(Box::new(self.status_for(now.instant, &client.rights)))),
-                out,
-            ),
-            ClusterRequest::MemberViews => self.gather(now, about(Topic::Members, None), out),
-            ClusterRequest::Repair => self.gather(now, about(Topic::Repair, None), out),
-            ClusterRequest::WeighLayouts => self.gather(now, about(Topic::Sizes, None), out),
-            ClusterRequest::Explain { place } => match self.topic_of(now.instant, &client, place) {
-                Ok((topic, reservation)) => self.gather(now, about(topic, Some(reservation)), out),
-                Err(error) => respond(tag, Err(error), out),
-            },
-            ClusterRequest::Regions(sync) => match self.regions_topic(sync) {
-                Ok(topic) => self.gather(now, about(topic, None), out),
-                Err(error) => respond(tag, Err(error), out),
-            },
-            ClusterRequest::Drain { node } => self.let_drain(now, tag, node, out),
-            ClusterRequest::PauseTransactions { keyspaces, command } => {
-                respond(tag, self.pause_cluster(now.instant, &keyspaces, command, out), out);
-            }
-            ClusterRequest::Layouts => {
-                respond(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out)
-            }
-            ClusterRequest::ChangeLayout(change) => self.change_layout(now, waiting, change, out),
-            ClusterRequest::SetRepairRate(rate) => {
-                self.intend(now, waiting, IntentCommand::SetRepairRate(rate), out)
-            }
-            ClusterRequest::RecordBackup(began_at) => {
-                self.intend(now, waiting, IntentCommand::RecordBackup(began_at.min(now.wall)), out);
-            }
-            ClusterRequest::Quotas(QuotaRequest::List) => {
-                respond(tag, Ok(ClientResponse::Quotas(self.cluster.quotas.report())), out)
-            }
-            ClusterRequest::Quotas(QuotaRequest::Set { scope, bytes }) => {
-                self.intend(
-                    now,
-                    waiting,
-                    IntentCommand::SetQuota { scope, bytes, store: self.incarnation() },
-                    out,
-                );
-            }
-            ClusterRequest::Routes { class } => {
-                let routes = self.operator_view().routes(class).ok_or_else(|| self.not_serving());
-                respond(tag, routes.map(ClientResponse::Routes), out);
-            }
-        }
-    }
-
-    /// Returns twice the time that members have to confirm a status.
-    fn status_timeout(&self) -> Duration {
-        let peers = &self.cluster.peers;
-        let longest = peers.alive.iter().filter_map(|node| peers.gossip.round_trip(*node)).max();
-        STATUS_DEADLINE + longest.unwrap_or_default() * 4
-    }
-
-    /// Checks that a client may read a key, and reserves memory for what its replicas show.
-    fn topic_of(
-        &self,
-        now: Instant,
-        client: &Call<()>,
-        place: Place,
-    ) -> Result<(Topic, Reservation), RequestError> {
-        let gone = RequestError::KeyspaceGone { id: place.keyspace };
-        let info = self.cluster.metadata.keyspace_by_id(place.keyspace).ok_or(gone)?;
-        names(&place.collection, &place.key)?;
-        client.rights.check(Right::Read, &info.name, Some(&place.collection))?;
-        if let Err(mut error) = residency(info, self.cluster.metadata.region()) {
-            self.redirect(&mut error);
-            return Err(error);
-        }
-        let partition = place.partition(info.spec.class);
-        // The response contains the object of each replica.
-        let reservation = client.account.reserve(self.budget.merged_response_bytes());
-        let reservation =
-            reservation.filter(|_| self.gatherings.admits_key(now, client.account.tenant()));
-        let reservation = reservation.ok_or(RequestError::overloaded(Resource::Requests))?;
-        Ok((Topic::Key(place, partition), reservation))
-    }
-
-    /// Completes the `wrong_region` errors in a result. The coordinator knows no addresses.
-    pub(super) fn add_addresses(&self, result: &mut Result<ClientResponse, RequestError>) {
-        if let Err(error) = result {
-            self.redirect(error);
-        } else if let Ok(ClientResponse::Batch(items)) = result {
-            for error in items.iter_mut().filter_map(|item| item.as_mut().err()) {
-                self.redirect(error);
-            }
-        }
-    }
-
-    /// Adds the addresses of a few nodes to a `wrong_region` error, the reachable and near ones
-    /// first.
-    fn redirect(&self, error: &mut RequestError) {
-        let (RequestError::WrongRegion { regions, addresses }, Some(rings)) =
-            (error, &self.cluster.rings)
-        else {
-            return;
-        };
-        let peers = &self.cluster.peers;
-        let mut members: Vec<_> = peers.gossip.members().map(|(member, _)| member).collect();
-        members.retain(|member| {
-            rings.lists(member.node)
-                && regions.iter().any(|one| one == rings.region_of(member.node))
-        });
-        members.sort_by_key(|member| {
-            (!peers.alive.contains(&member.node), peers.gossip.far().get(&member.node).copied())
-        });
-        *addresses = members
-            .iter()
-            .take(REDIRECT_NODES_MAX)
-            .flat_map(|member| member.advertise_client.clone())
-            .collect();
-    }
-
+    /// Returns the error for requests that arrive before the cluster has formed. It tells what the
+    /// formation waits for.
     pub(super) fn not_serving(&self) -> RequestError {
         let reason =
             report::formation_progress(&self.cluster.metadata, &self.cluster.peers.failed_seeds);
@@ -366,6 +223,21 @@ impl Node {
     }
 }
 
+/// Returns whether a request reads or writes data, and is no watch. A draining node still serves
+/// watches and administration.
+const fn is_refused_while_draining(request: &ClientRequest) -> bool {
+    match request {
+        ClientRequest::Data(DataRequest::Watch(_)) => false,
+        ClientRequest::Data(_)
+        | ClientRequest::Batch(_)
+        | ClientRequest::Transaction(_)
+        | ClientRequest::Turn(_)
+        | ClientRequest::Access(AccessRequest::Group(_)) => true,
+        ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => false,
+    }
+}
+
+/// Sends a client a response for which no memory was reserved.
 pub(super) fn respond(
     tag: ClientTag,
     result: Result<ClientResponse, RequestError>,
@@ -379,37 +251,8 @@ pub(super) fn respond(
     });
 }
 
-/// The accounts that the node has used lately. The budget finds one only behind a lock, which the
-/// threads of the connections take, too.
-#[derive(Debug, Default)]
-pub(super) struct Accounts(BTreeMap<Tenant, Account>);
-
-impl Accounts {
-    pub(super) fn of(&mut self, budget: &Budget, tenant: Tenant) -> Account {
-        if let Some(account) = self.0.get(&tenant) {
-            return account.clone();
-        }
-        if self.0.len() >= ACCOUNTS_COUNT_MAX {
-            self.0.clear();
-        }
-        let account = budget.account(tenant);
-        self.0.insert(tenant, account.clone());
-        account
-    }
-}
-
 /// Longest time that a request may take; longer deadlines are shortened to it.
 const DEADLINE_MS_MAX: u32 = 120_000;
-/// Most accounts that are kept. Guess: more than the clients that are busy at the same time.
-const ACCOUNTS_COUNT_MAX: usize = 256;
-
-/// Most nodes that a `wrong_region` error names. Guess: one of them can be reached.
-const REDIRECT_NODES_MAX: usize = 3;
-/// Members have half of this time to confirm a status, besides two round trips.
-const STATUS_DEADLINE: Duration = Duration::from_secs(1);
-/// While this many requests wait for all members, no status is confirmed. Guess: more than
-/// operators and monitors send.
-const STATUS_GATHERINGS_MAX: usize = 128;
 
 #[cfg(test)]
 mod tests {
@@ -420,6 +263,7 @@ mod tests {
     use shoal_protocol::client::{BatchItem, Get};
     use shoal_protocol::id::{Actor, NodeId, RequestId};
 
+    use super::cluster_requests::STATUS_DEADLINE;
     use super::*;
     use crate::node::rig::{Rig, config, now, place_in};
     use crate::node::{Input, NodeConfig, NodeLimits, Principal};
@@ -472,9 +316,13 @@ mod tests {
             };
             let mut effects = Vec::new();
             let mut cx = rig.node.begin_step(now(), &mut effects);
-            rig.node.begin(&mut cx, ClientTag { connection, request: RequestId(1) }, client);
-            let is_open = rig.node.gatherings.len() > 0;
-            rig.node.gatherings.forget(|_| true);
+            rig.node.start_request(
+                &mut cx,
+                ClientTag { connection, request: RequestId(1) },
+                client,
+            );
+            let is_open = rig.node.reports.len() > 0;
+            rig.node.reports.forget(|_| true);
             is_open
         };
         let confirmed_count =
@@ -504,7 +352,7 @@ mod tests {
         });
         let mut out = Vec::new();
         let later = Now { instant: now().instant + STATUS_DEADLINE / 2, ..now() };
-        rig.node.run_operator(later, report::Input::Tick, &mut out);
+        rig.node.run_reports(later, report::Input::Tick, &mut out);
         let Some(Effect::RespondToClient { result: Ok(ClientResponse::Status(status)), .. }) =
             out.first()
         else {

@@ -1,8 +1,8 @@
 //! This node's knowledge of the cluster: the cluster metadata, the rings that follow from it, and
 //! the other nodes.
 //!
-//! Shape: `metadata.rs` and `membership.rs` keep these values up to date. Modules get read-only
-//! views of them.
+//! `wiring/metadata.rs` and `peers/membership.rs` keep these values up to date. Modules get
+//! read-only views of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,8 +27,8 @@ pub(super) struct ClusterState {
     pub(super) metadata: ClusterMetadata,
     /// The rings of the active layouts; `None` until there is a layout.
     pub(super) rings: Option<Rings>,
-    /// The newest store generation of each holder that is catching up, from the durable cluster
-    /// metadata.
+    /// The members that are catching up, each with its present store. A member is *replaced* when
+    /// it runs with another store than a layout names, for example after the loss of its disk.
     pub(super) replaced: BTreeMap<NodeId, StoreGeneration>,
     /// The access policy of the durable cluster metadata.
     pub(super) policy: Arc<Policy>,
@@ -45,8 +45,8 @@ pub(super) struct Membership {
     pub(super) linked: BTreeMap<NodeId, u64>,
     /// Nodes that can be reached. This node is among them while its store serves.
     pub(super) alive: BTreeSet<NodeId>,
-    /// Nodes that have sent this process a request, and so have a link to it. `None` once all live
-    /// members have.
+    /// The nodes that have sent this process a request, and so have a connection to it. This is
+    /// only tracked during the start, for readiness: `None` once all live members have done so.
     pub(super) reached_by: Option<BTreeSet<NodeId>>,
     /// Nodes that gossip suspects to be down.
     pub(super) suspects: BTreeSet<NodeId>,
@@ -95,8 +95,8 @@ impl ClusterState {
     /// Derives the rings and the replaced stores from changed metadata. Returns whether the rings
     /// are new.
     ///
-    /// No operation may run before this. It would note the new view, and keep the quorums of the
-    /// old one.
+    /// This must run before any request after a change of the metadata. Otherwise the request would
+    /// carry the new view, but count its quorums in the old rings.
     pub(super) fn follow_layouts(&mut self) -> bool {
         self.replaced = self.metadata.state().replaced();
         let layouts = self.metadata.layouts();
@@ -110,7 +110,8 @@ impl ClusterState {
         true
     }
 
-    /// Returns what coordinator and proposer know; `None` until there is a layout.
+    /// Returns the read-only state that the coordinator and the proposer get with each input;
+    /// `None` until there is a layout.
     pub(super) fn view(&self, me: NodeId, now: Now) -> Option<ClusterView<'_>> {
         let rings = self.rings.as_ref()?;
         let keys = self.metadata.keys()?;
@@ -142,7 +143,8 @@ impl ClusterState {
         })
     }
 
-    /// Returns the calendar, with the date of the trusted time.
+    /// Returns the days of tombstone GC, together with the date of the trusted time
+    /// (`peers::clocks`).
     pub(super) fn calendar(&self, now: Instant) -> Calendar {
         let trusted =
             self.peers.clocks.trusted(now).filter(|_| !Rule::ActorsEndByTrustedTime.is_broken());

@@ -33,8 +33,8 @@ pub struct NodeConfig {
     pub seeds: Vec<String>,
     /// Whether the node may found a cluster alone. Only an operator can allow this.
     pub found_alone: bool,
-    /// Whether the data directory may lack writes that it has acknowledged, by the word of an
-    /// operator.
+    /// Whether an operator has said that the data directory was restored from a snapshot, and so
+    /// may lack writes that it has acknowledged.
     pub from_snapshot: bool,
     /// What the node does about nodes that no layout lists.
     pub join: JoinMode,
@@ -48,7 +48,8 @@ pub struct NodeConfig {
     /// Whether files of this directory were set aside. The node then has a cluster, and must not
     /// found another one.
     pub has_set_aside: bool,
-    /// The receive window of links, if the socket buffer makes it smaller than the host wants.
+    /// The receive window for connections between nodes, if a small socket buffer limits it. The
+    /// status warns of that when regions are far apart.
     pub small_window_bytes: Option<u32>,
     pub limits: NodeLimits,
 }

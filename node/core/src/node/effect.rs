@@ -54,14 +54,14 @@ pub enum Effect {
         /// The node's description of itself.
         member: Member,
     },
-    /// End the connections of all clients. They date their writes by the time of their welcome, and
-    /// this node's time has jumped since.
+    /// End the connections of all clients. A client dates its writes by the time that it got when
+    /// it connected, and this node's time has jumped since.
     TimeJumped,
     /// End this node at once, because its files must not be used any more.
     End(Ending),
     /// Fetch the keys of an issuer. The outcome comes back as `Input::IssuerKeys`.
     FetchIssuerKeys(KeyFetch),
-    /// News of a request to a replica. Only nodes that are traced report it.
+    /// A request to a replica was sent or has its response. Only occurs after `Node::trace`.
     Traced(Traced),
     /// Work for the storage engine.
     Store(StoreEffect),

@@ -33,7 +33,7 @@ pub enum Parcel {
 pub enum Input {
     /// The time of `Node::next_deadline` has come.
     Tick,
-    /// The node may do one quantum of its waiting work; see `Node::may_resume`.
+    /// The node may do the next piece of the work that waits for the CPU; see `Node::may_resume`.
     Resume,
     /// A client has sent a request.
     ClientCall {
@@ -43,8 +43,8 @@ pub enum Input {
         caller: Caller,
         call: ClientCall,
     },
-    /// Clients have gone, so their requests need no responses. The node looks at all open requests
-    /// once.
+    /// The connections of some clients have closed, so their requests need no responses. They are
+    /// reported together, because the node searches all open requests for each such input.
     ClientsGone {
         /// The connections that have ended.
         connections: BTreeSet<ConnectionId>,

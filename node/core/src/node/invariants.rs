@@ -24,7 +24,7 @@ impl Node {
         let mut audit = Audit::default();
         self.coordinator.audit(&mut audit);
         self.lookups.audit(&mut audit);
-        self.gatherings.audit(&mut audit);
+        self.reports.audit(&mut audit);
         self.budget.check_invariants(audit)
     }
 }

@@ -1,10 +1,21 @@
 //! Other nodes: checks whether they may connect, and passes their requests to the part of this node
 //! that responds to them.
 //!
-//! Invariant: a request for data is served only if this node and the sender have the same view.
-//! Otherwise it is refused with `UnknownView`, and both nodes exchange their cluster metadata
-//! (docs/design/layouts.md#views). Requests of repair, handoff and operators, and requests to keep
-//! a hint, name no view and are served under any.
+//! A node's *view* is a hash of what it knows about layouts and the members' stores. A request for
+//! data is served only if the sender has the same view. Otherwise it is refused with `UnknownView`,
+//! and the two nodes exchange their cluster metadata. This is what makes a change of the layout
+//! safe: a coordinator that has missed it cannot complete a quorum among the old holders
+//! (docs/design/layouts.md#views).
+//!
+//! Requests of repair, handoff and operators count towards no quorum, and carry no view. Instead,
+//! those that copy rows need the same *horizon*, the day up to which tombstones may be purged. If
+//! only one side had purged a tombstone, the deleted value could come back.
+//!
+//! The parts:
+//!
+//! - `membership` decides which nodes can be reached.
+//! - `calls` returns each response to the module that sent the request.
+//! - `clocks` compares the clocks of the nodes, and `slow_nodes` their speed.
 
 pub(super) mod calls;
 pub(super) mod clocks;
@@ -88,10 +99,12 @@ impl Node {
             ));
         }
 
+        // Two processes run as the same node. The one whose data directory the cluster has
+        // confirmed stays.
         if hello.member.node == self.config.node
             && hello.member.boot_nonce != self.config.boot_nonce
         {
-            return Err(if self.directory_check.is_proven() {
+            return Err(if self.directory_check.is_confirmed() {
                 RequestError::DuplicateNode { name: hello.member.name.clone() }
             } else {
                 RequestError::NotServing {
@@ -101,6 +114,7 @@ impl Node {
             });
         }
 
+        // Two clusters with the same name and secret still differ in their first layout.
         let founded = self.cluster.metadata.state().formed().map(Layout::id);
         if founded.is_some() && hello.founded.is_some() && founded != hello.founded {
             return incompatible(
@@ -115,6 +129,8 @@ impl Node {
     pub(super) fn peer_call(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, call: PeerCall) {
         if let Err(why) = self.check_call(peer.from, &call) {
             tracing::debug!(node = %peer.from, reason = %why, "refused a request of a peer");
+
+            // Every refusal but overload means that one of the two nodes has news for the other.
             let differs = !matches!(why, Refusal::Overloaded { .. });
             cx.out.push(peer.respond(PeerResponse::Refused(why)));
             if differs {
@@ -129,6 +145,8 @@ impl Node {
                 self.serve(cx, requester, deadline, request);
             }
             PeerRequest::Node(request) => self.on_node_request(cx, peer, request),
+            // Anti-entropy with a node that has just returned waits for hinted handoff. Both would
+            // send the same missed writes.
             PeerRequest::Repair(request) if self.is_put_off(cx, peer.from, &request) => {
                 cx.refuse(requester, Refusal::overloaded(Resource::Cpu));
             }
@@ -143,6 +161,9 @@ impl Node {
         if !self.shares_horizon(from, call) {
             return Err(Refusal::OtherEpoch);
         }
+
+        // Requests for the node itself, such as the exchange of metadata, must pass when views
+        // differ. They are how the views become equal.
         let is_for_node = matches!(call.request, PeerRequest::Node(_));
         if !is_for_node && call.view.is_some_and(|view| view != self.cluster.metadata.view()) {
             return Err(Refusal::UnknownView);
@@ -164,33 +185,38 @@ impl Node {
         count >= count_max && !tenant.is_some_and(has_reserve)
     }
 
-    /// Returns whether a request is served at this node's horizon. A view includes the horizon, and
-    /// a hint is refused if its actor has ended.
+    /// Returns whether a request may be served at this node's horizon.
     fn shares_horizon(&self, from: NodeId, call: &PeerCall) -> bool {
-        let is_free = matches!(
+        // A view includes the horizon, and is checked by the caller. Hints have a check of their
+        // own: the replica refuses a write whose actor has ended.
+        let needs_no_horizon = matches!(
             call.request,
             PeerRequest::Node(_)
                 | PeerRequest::Repair(RepairRequest::Release(_))
                 | PeerRequest::Replica(ReplicaRequest::StoreHint { .. })
         );
-        if is_free || call.view.is_some() {
+        if needs_no_horizon || call.view.is_some() {
             return true;
         }
+
+        // Once a round of tombstone GC has begun without a removed node, the rows of that node must
+        // stay out. They would not reach all holders before these purge.
         let moves_rows = matches!(
             call.request,
             PeerRequest::Replica(ReplicaRequest::Apply { .. })
                 | PeerRequest::Repair(RepairRequest::Roots { .. } | RepairRequest::Page(_))
         );
-        let is_late =
+        let is_excluded =
             moves_rows && gc::is_closed_to(&self.cluster.metadata, self.config.node, from);
         let is_same = call.horizon == self.cluster.metadata.calendar().horizon
             || Rule::CopiesHaveOneHorizon.is_broken();
-        is_same && !self.tombstone_gc.is_outdated() && !is_late
+        is_same && !self.tombstone_gc.is_outdated() && !is_excluded
     }
 
-    /// Responds to a peer without asking a replica.
+    /// Responds to a request that is for the node itself, not for its replica.
     fn on_node_request(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, request: NodeRequest) {
-        // The directory check sends such a request on each new link.
+        // The first such request on a new connection comes from the directory check, and shows that
+        // the other node can reach this one.
         self.check_links(Some(peer.from));
         let now = cx.now;
         let out = &mut *cx.out;
@@ -202,6 +228,8 @@ impl Node {
                 synced,
                 trusted_wall,
             } => {
+                // This request is sent regularly, so it also carries the sender's clock and the
+                // position of its write-ahead log.
                 if let Some(synced) = &synced {
                     self.directory_check.note_synced(synced);
                 }
@@ -386,7 +414,7 @@ mod tests {
             delta: Object::default().encode(),
             cause: ApplyCause::Handoff,
         };
-        let call = rig.node.without_view(Duration::from_secs(1), PeerRequest::Replica(apply));
+        let call = rig.node.call_without_view(Duration::from_secs(1), PeerRequest::Replica(apply));
         let served = |rig: &Rig| [1, 2].map(|from| rig.node.shares_horizon(NodeId(from), &call));
         assert_eq!(served(&rig), [true, true]);
 

@@ -5,14 +5,14 @@ use shoal_protocol::id::{RequestId, Tenant};
 use super::LinkId;
 use crate::repair::DeliveryId;
 
-/// The origin of a request to this node's replica.
+/// The return address of a request to this node's replica.
+///
+/// A `tenant` is the client that the work is charged to; the node's own work has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Requester {
-    Coordinator {
-        request_id: RequestId,
-        tenant: Option<Tenant>,
-        is_relaxed: bool,
-    },
+    /// This node's coordinator.
+    Coordinator { request_id: RequestId, tenant: Option<Tenant>, is_relaxed: bool },
+    /// Any module of another node.
     Peer {
         link: LinkId,
         request: RequestId,
@@ -20,35 +20,31 @@ pub(crate) enum Requester {
         is_repair: bool,
         is_relaxed: bool,
     },
-    Proposer {
-        request_id: RequestId,
-        tenant: Option<Tenant>,
-    },
+    /// This node's Paxos proposer, which asks for a vote.
+    Proposer { request_id: RequestId, tenant: Option<Tenant> },
     /// A part of a `ReplicaRequest::Batch`.
-    Batch {
-        request_id: RequestId,
-        tenant: Option<Tenant>,
-    },
+    Batch { request_id: RequestId, tenant: Option<Tenant> },
+    /// Hinted handoff, which delivers a hint to this node's own replica.
     Handoff(DeliveryId),
+    /// This node's anti-entropy, or the healing of a damaged row.
     Repair(RequestId),
-    /// A client's request to show the data of all nodes; see `crate::report`.
-    Gathering {
-        number: u64,
-        tenant: Option<Tenant>,
-    },
+    /// An operator's request for the reports of all nodes; see `crate::report`.
+    Report { number: u64, tenant: Option<Tenant> },
 }
 
 impl Requester {
-    /// Returns whether the request names no view, and its response counts towards no quorum.
+    /// Returns whether the request is background work. It carries no view, and its response counts
+    /// towards no quorum.
     pub(super) const fn is_repair(self) -> bool {
         match self {
             Self::Coordinator { .. } | Self::Proposer { .. } | Self::Batch { .. } => false,
             Self::Peer { is_repair, .. } => is_repair,
-            Self::Handoff(_) | Self::Repair(_) | Self::Gathering { .. } => true,
+            Self::Handoff(_) | Self::Repair(_) | Self::Report { .. } => true,
         }
     }
 
-    /// Returns whether the request may be served from a data directory that is not confirmed.
+    /// Returns whether the request is weak or sloppy, and so may be served before other nodes have
+    /// confirmed this node's data directory.
     pub(super) const fn is_relaxed(self) -> bool {
         matches!(
             self,
@@ -63,7 +59,7 @@ impl Requester {
             | Self::Proposer { tenant, .. }
             | Self::Batch { tenant, .. }
             | Self::Peer { tenant, .. }
-            | Self::Gathering { tenant, .. } => tenant,
+            | Self::Report { tenant, .. } => tenant,
             Self::Handoff(_) | Self::Repair(_) => None,
         }
     }

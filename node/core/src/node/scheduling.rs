@@ -1,9 +1,16 @@
-//! Connects the CPU queue with the coordinator and the replica, and queues the inputs that neither
-//! of them does.
+//! Shares the node's one thread among tenants, so that a tenant with costly requests cannot stall
+//! the others.
+//!
+//! While the node keeps up, each input runs when it arrives. Otherwise work waits in one of three
+//! places: in the coordinator, in the replica, or here as a whole input. A tenant with waiting work
+//! gets a *ticket* in the fair queue of `admission::cpu`. The host then sends `Input::Resume`, and
+//! the tenant whose ticket is next gets one *quantum*: about a millisecond of work. Afterwards the
+//! host reports the measured time, which is charged to that tenant.
 //!
 //! Source: docs/design/admission.md#processor.
-//! Invariant: a queued input has not been looked at, so its view and its rights are checked when it
-//! runs.
+//!
+//! Invariant: a queued input has not been checked yet. Its view and its rights are checked when it
+//! runs, because they may change while it waits.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,9 +38,11 @@ use crate::coordinator::ACKS_WITHIN;
 #[derive(Debug)]
 pub(super) struct Scheduling {
     pub(super) queue: CpuQueue<WorkSource>,
+    /// The work that the node itself may still do for the current input. The coordinator and the
+    /// replica have a quantum of their own.
     pub(super) quantum: Quantum,
     inputs: Backlog<QueuedInput>,
-    /// The places of `inputs`, out of `replica_requests_max`.
+    /// How much of the queue each tenant occupies. `replica_requests_max` limits the total.
     places: Shares,
 }
 
@@ -94,6 +103,7 @@ impl Node {
         !self.cpu.queue.is_empty()
     }
 
+    /// Checks that each tenant with waiting work has a ticket, so that the work will run.
     pub(super) fn check_tickets(&self) -> Result<(), Violation> {
         let inputs = self.cpu.inputs.tenants().map(|tenant| (tenant, WorkSource::Inputs));
         let coordinated =
@@ -106,17 +116,23 @@ impl Node {
         // A tick is no tenant's work, so what it finds due is queued.
         let bytes = self.cpu.queue.begin(cx.now.instant, !matches!(input, Input::Tick));
         self.begin_quanta(bytes);
+
+        // The data requests of clients are not queued here, because the coordinator queues them
+        // itself. Some work, such as gossip, is never queued.
         let Some(tenant) = self.tenant_of(&input) else { return self.dispatch(cx, input) };
         self.cpu.quantum.spend(tenant, 0);
-        match (bytes == 0).then(|| self.places_for(&input)).flatten() {
-            Some(places_count) => {
-                self.queue(cx, tenant, QueuedInput { arrived: cx.now.instant, places_count, input })
-            }
-            None => self.dispatch(cx, input),
+
+        // Without a quantum the input must wait, unless other tenants depend on it.
+        if bytes == 0
+            && let Some(places_count) = self.places_for(&input)
+        {
+            let queued = QueuedInput { arrived: cx.now.instant, places_count, input };
+            return self.queue(cx, tenant, queued);
         }
+        self.dispatch(cx, input);
     }
 
-    /// Serves the next ticket.
+    /// Gives one quantum to the tenant whose turn it is.
     pub(super) fn resume(&mut self, cx: &mut StepContext<'_>) {
         let Some((tenant, source, bytes)) = self.cpu.queue.pop() else { return };
         self.begin_quanta(bytes);
@@ -124,6 +140,7 @@ impl Node {
         match source {
             WorkSource::Inputs => self.resume_inputs(cx, tenant),
             WorkSource::Coordinator => {
+                // Each request that starts causes responses later, so their number is limited, too.
                 let count = self.coordinator.queued_count();
                 self.run_coordinator(cx, |coordinator, view, effects| {
                     coordinator.resume(view, tenant, effects)
@@ -143,7 +160,8 @@ impl Node {
         self.replica.quantum.begin(bytes);
     }
 
-    /// Returns the tenant of an input, unless the module that handles it names that.
+    /// Returns the tenant that an input is charged to here. Returns `None` if the input is free, or
+    /// if the coordinator or the replica charges it.
     fn tenant_of(&mut self, input: &Input) -> Option<Tenant> {
         if let Input::PeerCall { call, .. } = input {
             let is_for_replica = !matches!(call.request, PeerRequest::Node(_));
@@ -160,7 +178,7 @@ impl Node {
             (!is_for_data).then(|| self.account_of(caller).tenant())
         } else if let Input::PeerResponse { request, .. } = input {
             match CallId::read(*request)? {
-                CallId { owner: Owner::Gatherings, number } => self.gatherings.tenant_of(number),
+                CallId { owner: Owner::Reports, number } => self.reports.tenant_of(number),
                 CallId { owner, .. } => (owner == Owner::Repair).then_some(Tenant::BACKGROUND),
             }
         } else if let Input::Stored(StoreDone::Scanned(read)) = input {
@@ -170,8 +188,9 @@ impl Node {
         }
     }
 
-    /// Returns the places that an input takes while it waits; `None` if it must not wait, because
-    /// others wait for it. Responses and pages take none, because their requests have limited them.
+    /// Returns how many places of the queue an input takes while it waits; `None` if it must not
+    /// wait, because other tenants depend on it. Responses and pages take no place, because the
+    /// requests that caused them were limited already.
     fn places_for(&self, input: &Input) -> Option<usize> {
         if let Input::PeerCall { call, .. } = input {
             let PeerRequest::Replica(request) = &call.request else { return Some(1) };
@@ -181,12 +200,14 @@ impl Node {
             let store = self.replica.store();
             (matches!(done, StoreDone::Scanned(_)) && !store.repeats_a_page()).then_some(0)
         } else if let Input::ClientCall { .. } = input {
+            // So many places that `CLIENT_CALLS_MAX` such requests fill the queue.
             Some(self.config.limits.replica_requests_max.div_ceil(CLIENT_CALLS_MAX))
         } else {
             Some(0)
         }
     }
 
+    /// Queues an input, or refuses it if its tenant's share of the queue is full.
     fn queue(&mut self, cx: &mut StepContext<'_>, tenant: Tenant, queued: QueuedInput) {
         let Scheduling { queue, quantum, inputs, places } = &mut self.cpu;
         let count_max = self.config.limits.replica_requests_max;
@@ -198,13 +219,15 @@ impl Node {
         queue.push_waiting(quantum, WorkSource::Inputs);
     }
 
+    /// Handles a tenant's queued inputs in order, until its quantum is used up.
     fn resume_inputs(&mut self, cx: &mut StepContext<'_>, tenant: Tenant) {
         while let Scheduling { quantum, inputs, places, .. } = &mut self.cpu
             && let Some(QueuedInput { arrived, places_count, mut input }) =
                 inputs.pop(tenant, quantum)
         {
             places.remove(tenant, places_count);
-            // Only the replica counts its work. The size of all other work is unknown.
+            // Only the replica counts the size of its work. Any other input may be costly, so it
+            // uses up the whole quantum.
             let is_counted = matches!(
                 input,
                 Input::Stored(_)
@@ -229,10 +252,10 @@ impl Node {
     }
 }
 
-/// Returns whether only the request's own tenant waits for it.
+/// Returns whether a request may be queued, because only its own tenant waits for it.
 const fn may_wait(request: &ReplicaRequest) -> bool {
-    // Rounds and watches share their responses, and an unused delta keeps an author from other
-    // tenants.
+    // One Paxos round or one poll of a watch can serve several tenants. And a delta that will not
+    // be used occupies one of the replica's actors until the replica is told so.
     if let ReplicaRequest::Watch(watch) = request {
         return matches!(watch, WatchRequest::Show { .. });
     }
@@ -246,6 +269,8 @@ const fn may_wait(request: &ReplicaRequest) -> bool {
 /// waits for it.
 fn shorten_deadline(input: &mut Input, waited: Duration) -> bool {
     let (deadline_ms, grace) = if let Input::PeerCall { call, .. } = input {
+        // A write that another replica has accepted is still worth applying a little late. The
+        // coordinator waits that long for acks, and the write would need a handoff otherwise.
         let is_validated =
             matches!(call.request, PeerRequest::Replica(ReplicaRequest::Apply { .. }));
         (&mut call.deadline_ms, if is_validated { ACKS_WITHIN } else { Duration::ZERO })
@@ -259,6 +284,7 @@ fn shorten_deadline(input: &mut Input, waited: Duration) -> bool {
     left_ms.is_some() || waited < grace
 }
 
+/// Tells the sender of a request that the node has no CPU time for it.
 fn refuse(cx: &mut StepContext<'_>, input: &Input) {
     if let Input::PeerCall { link, from, request, .. } = *input {
         cx.out.push(

@@ -1,8 +1,20 @@
 //! Serves requests for data as a replica, for this node's coordinator and for other nodes alike.
 //!
-//! Shape: `serve` finds the partition of a request, `check_holder` checks that this node may serve
-//! it, and the `Replica` does the work. Its response, often after a read or a sync, takes
-//! `route_replica` and `respond_to` back to the `Requester`.
+//! A plain read or write takes these steps:
+//!
+//! 1. `serve` finds the partition of the key.
+//! 2. `check_holder` checks that this node holds the partition, and that its copy can be trusted.
+//! 3. `send_to_replica` hands the request to the `Replica`, which reads or writes the store.
+//! 4. The replica responds, often in a later step, after a disk read or a sync. `route_replica`
+//!    completes the response, and `respond_to` returns it to the `Requester`.
+//!
+//! Other requests leave this way at the start. `batches` divides scans and index lookups into
+//! parts. A hint is stored apart from the data. Proposals and writes from other regions make this
+//! node ask other replicas in turn, so they go to `coordinating`.
+//!
+//! Source: Dynamo §4.5, and §4.6 for hints. A Dynamo replica responds with what it has. Here a
+//! replica that may have lost writes refuses to respond until it has caught up, because a read
+//! quorum that counted it could miss an acknowledged write.
 
 mod acks;
 pub(super) mod batches;
@@ -24,7 +36,7 @@ use crate::report;
 use crate::rules::Rule;
 
 impl Node {
-    /// Serves a request for data.
+    /// Serves a request for data. The response goes to `from`.
     pub(super) fn serve(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -32,44 +44,51 @@ impl Node {
         deadline: Instant,
         request: ReplicaRequest,
     ) {
+        // A batch names many partitions. Each of its parts comes back here as a request of its own.
         if let ReplicaRequest::Batch { lists, .. } = request {
             return self.serve_batch(cx, from, deadline, lists);
         }
+
         let partition = if let ReplicaRequest::StoreHint { target, place, delta } = &request {
-            // A hint must first pass the limits of handoff.
+            // A hint is for a partition of another node, and must fit into the space for hints.
             self.check_store_hint(cx, HintKey { target: *target, place }, delta, from.tenant())
         } else {
             self.partition_of(&request)
         };
-        match partition {
-            Ok(partition) => {
-                let incoming =
-                    IncomingRequest::new(from, deadline, partition, from.tenant(), request);
-                self.dispatch_request(cx, incoming);
-            }
-            Err(why) => cx.refuse(from, why),
-        }
+        let partition = match partition {
+            Ok(partition) => partition,
+            Err(why) => return cx.refuse(from, why),
+        };
+
+        let incoming = IncomingRequest::new(from, deadline, partition, from.tenant(), request);
+        self.dispatch_request(cx, incoming);
     }
 
-    /// Passes a request to the proposer, the coordinator, or the replica. Hints have partitions of
-    /// their own.
+    /// Passes a request to the module that serves it, which is nearly always the replica.
     fn dispatch_request(&mut self, cx: &mut StepContext<'_>, incoming: IncomingRequest<Requester>) {
         let IncomingRequest { from, deadline, partition, .. } = incoming;
+
+        // A request for a consistent key makes this node run a round of Paxos.
         if let ReplicaRequest::Propose(proposal) = incoming.request {
-            self.run_proposer(cx, self.proposed(from, deadline, partition, proposal));
-        } else if matches!(incoming.request, ReplicaRequest::Relay { .. }) {
-            self.serve_relay(cx, incoming);
-        } else if matches!(
+            return self.run_proposer(cx, self.proposed(from, deadline, partition, proposal));
+        }
+
+        // A write from another region makes this node coordinate it among the replicas here.
+        if matches!(incoming.request, ReplicaRequest::Relay { .. }) {
+            return self.serve_relay(cx, incoming);
+        }
+
+        // Storing or showing a hint needs no check of ownership, because any node can keep hints.
+        // They have partitions of their own, where no read of the data finds them.
+        if matches!(
             incoming.request,
             ReplicaRequest::StoreHint { .. } | ReplicaRequest::Held { .. }
         ) {
-            self.send_to_replica(
-                cx,
-                IncomingRequest { partition: hint_partition(partition), ..incoming },
-            );
-        } else {
-            self.serve_partition(cx, incoming);
+            let partition = hint_partition(partition);
+            return self.send_to_replica(cx, IncomingRequest { partition, ..incoming });
         }
+
+        self.serve_partition(cx, incoming);
     }
 
     /// Passes a request for data to the replica, if the keyspace exists and this node may serve the
@@ -85,19 +104,21 @@ impl Node {
         }
     }
 
-    /// Passes a request to the replica.
+    /// Passes a request to the replica, without any check.
     pub(super) fn send_to_replica(
         &mut self,
         cx: &mut StepContext<'_>,
         incoming: IncomingRequest<Requester>,
     ) {
         let now = cx.now;
+
+        // Only the requests of clients count as load; those of repair have no tenant.
         self.requests_count += u64::from(incoming.tenant.is_some());
         self.run_replica(cx, |replica, effects| replica.handle_request(now, incoming, effects));
     }
 
-    /// Runs the replica. Its storage work goes to the host, and its other effects to the step's
-    /// queue.
+    /// Gives the replica an input by calling `run`. Its disk work goes to the host, and its other
+    /// effects to the step's queue.
     pub(super) fn run_replica(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -105,6 +126,8 @@ impl Node {
     ) {
         let effects = &mut self.buffers.replica;
         run(&mut self.replica, effects);
+
+        // If the replica has put work off for lack of CPU time, its tenants queue for a turn.
         self.cpu.queue.push_waiting(&mut self.replica.quantum, WorkSource::Replica);
         cx.store(self.replica.store_effects());
         cx.work.extend(effects.drain(..).map(Work::Replica));
@@ -118,7 +141,10 @@ impl Node {
         effect: ReplicaEffect<Requester>,
     ) {
         match effect {
+            // The result of a read, or a refusal.
             ReplicaEffect::Respond { to, response } => self.respond_to(cx, to, response),
+            // A write is on the disk. This response and the next two say which store has given
+            // them, so that they stop counting if that store is lost (`acks`).
             ReplicaEffect::Ack { to, partition, lsn, minted } => {
                 self.respond_to(cx, to, self.ack(partition, lsn, minted));
             }
@@ -130,12 +156,15 @@ impl Node {
                 let store = self.own_store_generation(partition);
                 self.respond_to(cx, to, PeerResponse::ChangedKeys { store, found });
             }
+            // The replica has given a request up. The host must free what it keeps for a request
+            // of another node. The modules of this node notice by their own deadlines.
             ReplicaEffect::Dropped { to } => {
-                // The modules of this node have deadlines for their requests.
                 if let Requester::Peer { link, request, .. } = to {
                     cx.out.push(Effect::DropPeerCall { link, request });
                 }
             }
+
+            // The rest are no responses, but events of the store that concern other modules.
             ReplicaEffect::Leased
             | ReplicaEffect::HintStored(_)
             | ReplicaEffect::Persisted(_)
@@ -143,11 +172,11 @@ impl Node {
             | ReplicaEffect::Reopened { .. }
             | ReplicaEffect::Damaged(_)
             | ReplicaEffect::Refilled
-            | ReplicaEffect::Repair(_) => self.on_store_news(cx, effect),
+            | ReplicaEffect::Repair(_) => self.on_store_event(cx, effect),
         }
     }
 
-    /// Passes a response to the part of the node, or to the other node, that has asked.
+    /// Returns a response to the node, or to the module of this node, that sent the request.
     pub(super) fn respond_to(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -169,9 +198,9 @@ impl Node {
             Requester::Repair(request_id) => {
                 self.notify_repair(cx, RepairInput::Response { request_id, response })
             }
-            Requester::Gathering { number, .. } => {
+            Requester::Report { number, .. } => {
                 let input = report::Input::Response { from: self.config.node, number, response };
-                self.run_operator(cx.now, input, cx.out);
+                self.run_reports(cx.now, input, cx.out);
             }
         }
     }
@@ -181,46 +210,62 @@ impl Node {
         self.class_of(request.keyspace()).map(|class| request.partition(class))
     }
 
-    /// Checks that the keyspace of a request exists, and that this node may serve its partition.
+    /// Checks that this node may serve a request.
     pub(super) fn check_holder(
         &self,
-        IncomingRequest { from, partition, request, .. }: &IncomingRequest<Requester>,
+        incoming: &IncomingRequest<Requester>,
     ) -> Result<(), Refusal> {
-        // Hints are stored in partitions of other replication classes. So this also keeps them from
-        // being scanned.
+        let IncomingRequest { from, partition, request, .. } = incoming;
+        self.check_ownership(*partition, request)?;
+        self.check_directory(*from)?;
+
+        // After the loss of its data, a node must catch up before it serves most requests.
+        let view = self.rebalancing_view();
+        for each in requested_partitions(*partition, request) {
+            self.rebalancing.check_may_serve(&view, each, request, from.is_repair())?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the keyspace of a request exists, and that an active layout assigns each of its
+    /// partitions to this node.
+    fn check_ownership(
+        &self,
+        partition: Partition,
+        request: &ReplicaRequest,
+    ) -> Result<(), Refusal> {
+        // A scan names its partition itself. Hints are stored under other replication classes, so
+        // this check also keeps a scan from reading them.
         if partition.class != self.class_of(request.keyspace())? {
             return Err(Refusal::Malformed);
         }
-        let rings = self.cluster.rings.as_ref().ok_or(Refusal::UnknownView)?;
-        let further = if let ReplicaRequest::Lookup(lookup) = request {
-            lookup.partitions.get(1..)
-        } else {
-            None
-        };
-        let further =
-            further.unwrap_or_default().iter().map(|&index| Partition { index, ..*partition });
 
-        let mut partitions = std::iter::once(*partition).chain(further);
-        let is_lax = || {
-            matches!(request, ReplicaRequest::Lookup(_)) && Rule::EachPartitionHasQuorum.is_broken()
-        };
-        if !partitions.clone().all(|each| rings.is_owner(self.config.node, each)) && !is_lax() {
-            return Err(Refusal::NotReplica);
-        }
+        let rings = self.cluster.rings.as_ref().ok_or(Refusal::UnknownView)?;
+        let owns_all = requested_partitions(partition, request)
+            .all(|each| rings.is_owner(self.config.node, each));
+        let skips_check = Rule::EachPartitionHasQuorum.is_broken()
+            && matches!(request, ReplicaRequest::Lookup(_));
+        if owns_all || skips_check { Ok(()) } else { Err(Refusal::NotReplica) }
+    }
+
+    /// Checks that this node's data directory is not an old copy.
+    fn check_directory(&self, from: Requester) -> Result<(), Refusal> {
+        // The directory has missed a purge of tombstones, so it may have values that were deleted.
         if self.tombstone_gc.is_outdated() {
             return Err(Refusal::NotSynced);
         }
-        let is_relaxed = || from.is_relaxed() || Rule::StrictNeedsConfirmation.is_broken();
-        if !(self.directory_check.is_proven() || (is_relaxed() && self.serves_relaxed())) {
-            return Err(Refusal::NotSynced);
+
+        if self.directory_check.is_confirmed() {
+            return Ok(());
         }
-        let view = self.rebalancing_view();
-        partitions.try_for_each(|each| {
-            self.rebalancing.check_may_serve(&view, each, request, from.is_repair())
-        })
+
+        // Until the other nodes have confirmed the directory, it may lack acknowledged writes. Only
+        // weak and sloppy requests can accept that.
+        let is_relaxed = from.is_relaxed() || Rule::StrictNeedsConfirmation.is_broken();
+        if is_relaxed && self.serves_relaxed() { Ok(()) } else { Err(Refusal::NotSynced) }
     }
 
-    /// Returns the replication class of a keyspace.
+    /// Returns the replication class of a keyspace: the N, R and W by which its keys are placed.
     pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Result<ReplicationClass, Refusal> {
         match self.cluster.metadata.keyspace_by_id(keyspace) {
             Some(info) => Ok(info.spec.class),
@@ -232,6 +277,20 @@ impl Node {
             None => Err(Refusal::UnknownView),
         }
     }
+}
+
+/// Returns the partitions that a request concerns. That is only `first`, except for an index
+/// lookup, which can cover several.
+fn requested_partitions(
+    first: Partition,
+    request: &ReplicaRequest,
+) -> impl Iterator<Item = Partition> {
+    let further: &[u16] = if let ReplicaRequest::Lookup(lookup) = request {
+        lookup.partitions.get(1..).unwrap_or_default()
+    } else {
+        &[]
+    };
+    std::iter::once(first).chain(further.iter().map(move |&index| Partition { index, ..first }))
 }
 
 #[cfg(test)]

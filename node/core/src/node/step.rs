@@ -1,14 +1,28 @@
 //! The queue that carries effects from one module of the node to another.
 //!
-//! Shape: while the node handles one input, a queue contains the effects that were not delivered
-//! yet. Delivering one can add others, so `Node::deliver` goes on until only effects for the host
-//! are left. The coordinator, the proposer, the replica and repair use the queue. The effects of
-//! other modules are performed at once, in their file in `wiring`.
+//! Modules never call each other. A module returns effects, and the node performs them, often by
+//! giving an input to another module. That module may be the sender again, which is still borrowed.
+//! So effects wait in a queue, and a *step* lasts until the queue is empty.
 //!
-//! A function that takes a `StepContext` adds to the caller's queue. A function that takes `now`
-//! and `out` begins a `StepContext` of its own if it needs one, and has delivered everything when
-//! it returns. So one input can cause many `StepContext`s; they are not the iterations of the
-//! host's event loop.
+//! For example, this is the step in which a sync of the disk completes a write:
+//!
+//! ```text
+//! Input::Stored       the replica queues its ack
+//! Work::Replica       the ack goes to the coordinator, which now has its quorum
+//! Work::Coordinator   the response goes into `out`, for the host to send
+//! ```
+//!
+//! The coordinator, the proposer, the replica and repair use the queue. The effects of other
+//! modules are performed at once, in their file in `wiring`.
+//!
+//! The signature of a function shows how it relates to steps:
+//!
+//! - If it takes a `StepContext`, it adds to the caller's queue, and the caller delivers.
+//! - If it takes `now` and `out`, it begins a step of its own when it needs one, and has delivered
+//!   everything when it returns. So one input can cause many steps.
+//!
+//! Source: Dynamo §5 also connects the stages of a request by queues. Here one thread empties one
+//! queue in order, so that the order of all effects can be repeated.
 
 use std::collections::VecDeque;
 
@@ -16,14 +30,13 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Now;
 use shoal_storage::StoreEffect;
 
-use super::{ClientTag, Effect, Requester};
+use super::{ClientTag, Effect, Node, Requester};
 use crate::coordinator;
 use crate::paxos::ProposerEffect;
 use crate::repair::{RepairEffect, ServeEffect};
 use crate::replica::ReplicaEffect;
 
-/// The context in which effects of modules are delivered. `Node::begin_step` creates it, and
-/// `Node::end_step` ends it.
+/// One step in progress. `Node::begin_step` creates it, and `Node::end_step` ends it.
 #[derive(Debug)]
 pub(crate) struct StepContext<'a> {
     pub(crate) now: Now,
@@ -40,20 +53,50 @@ pub(crate) enum Work {
     Proposer(ProposerEffect<Requester>),
     Replica(ReplicaEffect<Requester>),
     Repair(RepairEffect),
+    /// From the part of repair that responds to the anti-entropy requests of other nodes.
     Serve(ServeEffect<Requester>),
-    /// A response that needs no replica.
+    /// A response that the node gives without asking the replica, such as a refusal.
     Respond {
         to: Requester,
         response: PeerResponse,
     },
 }
 
-/// Collections that are empty between inputs. They are kept because nearly every input needs them.
+/// Collections that are empty between inputs. Nearly every input needs them, so keeping them saves
+/// allocations.
 #[derive(Debug, Default)]
 pub(crate) struct Buffers {
     pub(crate) work: VecDeque<Work>,
     pub(crate) coordinator: Vec<coordinator::Effect<ClientTag>>,
     pub(crate) replica: Vec<ReplicaEffect<Requester>>,
+}
+
+impl Node {
+    /// Begins a step with an empty queue. The caller fills the queue, and then calls `end_step`.
+    pub(super) fn begin_step<'a>(&mut self, now: Now, out: &'a mut Vec<Effect>) -> StepContext<'a> {
+        StepContext { now, work: std::mem::take(&mut self.buffers.work), out }
+    }
+
+    /// Delivers the effects in the queue, and keeps its memory for the next step.
+    pub(super) fn end_step(&mut self, mut cx: StepContext<'_>) {
+        self.deliver(&mut cx);
+        cx.work.shrink_to(KEPT_COUNT);
+        self.buffers.work = cx.work;
+    }
+
+    /// Delivers the queued effects in order, including those that this adds to the queue.
+    pub(super) fn deliver(&mut self, cx: &mut StepContext<'_>) {
+        while let Some(work) = cx.work.pop_front() {
+            match work {
+                Work::Coordinator(effect) => self.route_coordinator(cx, effect),
+                Work::Proposer(effect) => self.route_proposer(cx, effect),
+                Work::Replica(effect) => self.route_replica(cx, effect),
+                Work::Repair(effect) => self.route_repair(cx, effect),
+                Work::Serve(effect) => self.route_serve(cx, effect),
+                Work::Respond { to, response } => self.respond_to(cx, to, response),
+            }
+        }
+    }
 }
 
 impl StepContext<'_> {
@@ -75,5 +118,6 @@ impl StepContext<'_> {
 }
 
 /// Most elements for which an empty buffer keeps memory. Guess: as many as a busy node needs for
-/// one input.
+/// one input. With fewer, such a node would allocate for each input; with more, the memory of one
+/// burst would stay in use.
 pub(crate) const KEPT_COUNT: usize = 256;

@@ -1,8 +1,13 @@
 //! Connects the modules that work in the background with the store, with other nodes and with each
 //! other.
 //!
-//! Shape: one file for each module. It passes inputs to the module, gives it a view of the node,
-//! and performs its effects. Requests for data do not pass here.
+//! There is one file for each module, and most have the same three parts:
+//!
+//! - `notify_*` passes an input to the module, and performs the effects that it returns.
+//! - `run_*` does the same in a step of its own (see `step`).
+//! - `view_of` builds the read-only view through which the module sees the rest of the node.
+//!
+//! Plain reads and writes do not pass here.
 
 mod decommission;
 pub(super) mod directory_check;
@@ -26,7 +31,7 @@ use self::metadata::MetadataCalls;
 use self::rebalancing::PendingLists;
 use super::peers::calls::CallNumbers;
 
-/// The notes that lead responses of nodes and of the store back to the part that asked.
+/// Remembers which module waits for which response of another node or of the store.
 #[derive(Debug, Default)]
 pub(super) struct Routing {
     pub(super) calls: CallNumbers,

@@ -58,7 +58,8 @@ impl<T: Copy> ReportView<'_, T> {
             let any = Partition { class: info.spec.class, index: 0 };
             let subject = match &hot.key {
                 Some(key) => subject("key", &info.name, key, audience),
-                // All nodes of its regions share the work for the collection.
+                // Without fallbacks, every node is a replica of the collection, so splitting it
+                // would not spread the load.
                 None if self.view.rings?.target().preference(any).fallbacks.is_empty() => return None,
                 None => subject("collection", &info.name, &hot.collection, audience),
             };

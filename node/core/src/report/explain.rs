@@ -74,6 +74,7 @@ impl OperatorView<'_> {
     }
 }
 
+/// Returns what a replica has of the key, or the reason why it has not shown it.
 fn held(response: Option<&PeerResponse>) -> Result<Held, String> {
     match response {
         Some(PeerResponse::State { object, digest }) => Ok(Held {
@@ -87,8 +88,9 @@ fn held(response: Option<&PeerResponse>) -> Result<Held, String> {
     }
 }
 
-/// Returns the state of a consistent key as a read shows it, and its promise; `None` for other
-/// objects. With the sequence slot in a stored result, a writer could replace that stored result.
+/// Returns the state of a consistent key as a read shows it, and its Paxos promise; `None` for
+/// other objects. The stored results of earlier writes are left out: they contain the idempotency
+/// keys of other clients, with which a writer could replace those results.
 fn without_stored_results(object: &Bytes) -> Option<Bytes> {
     let standing = Standing::of(&Object::context_in(object).ok()?);
     if standing.accepted == Ballot(0) {

@@ -29,6 +29,8 @@ impl OperatorView<'_> {
             };
         };
 
+        // Compare an older active layout, or else the target, with the one that a commit of the
+        // staged changes would give.
         let target = rings.target();
         let staged = self.metadata.state().staged();
         let planned = target.layout().intent().join(&Intent::of(staged.clone()));

@@ -20,8 +20,9 @@ impl<T: Copy> ReportView<'_, T> {
             self.check_confirmed()?;
         }
 
-        // A replaced store votes only once all layouts name it. One that has all that is left may
-        // wait for an operator.
+        // A node that has lost data is ready only when the layouts name its new store, because it
+        // cannot vote before. The exception is a store that has pulled all that was left: it may
+        // wait for an operator for a long time.
         let partial = &self.view.metadata.state().losses().partial;
         let replaced = self.view.replaced.get(&self.view.own.node);
         if !self.view.state.is_synced

@@ -22,7 +22,7 @@ impl OperatorView<'_> {
         accept_data_loss: bool,
     ) -> Result<IntentCommand, RequestError> {
         let refused = |reason: String| Err(RequestError::LayoutRefused { reason });
-        if self.is_there(node) {
+        if self.is_running(node) {
             return refused(format!(
                 "node {node} is reachable; decommission it with `shoal cluster leave` instead"
             ));
@@ -31,18 +31,18 @@ impl OperatorView<'_> {
             return Ok(IntentCommand::GiveUp { nodes: vec![node] });
         }
 
-        let way_out =
+        let remedy =
             "start the nodes that are down, or accept the loss of data that only lost disks have";
         let short = self.short_of_replicas(node);
         if !short.is_empty() {
             let count = short.len();
             let names = names(&short);
             return refused(format!(
-                "{count} partitions have fewer complete replicas than a read or a write needs; {way_out} ({names})"
+                "{count} partitions have fewer complete replicas than a read or a write needs; {remedy} ({names})"
             ));
         }
         if !self.has_majority() {
-            return refused(format!("most members are down or catching up; {way_out}"));
+            return refused(format!("most members are down or catching up; {remedy}"));
         }
         Ok(IntentCommand::Remove(node))
     }
@@ -56,7 +56,11 @@ impl OperatorView<'_> {
     ) -> Result<IntentCommand, RequestError> {
         let members: Vec<NodeId> =
             self.metadata.layouts().iter().flat_map(|layout| layout.members_in(&region)).collect();
-        let Some(node) = members.into_iter().find(|node| self.is_there(*node) == accept_data_loss)
+
+        // Look for a member that contradicts the command: one that runs although its loss is
+        // accepted, or one that is down although it is not.
+        let Some(node) =
+            members.into_iter().find(|node| self.is_running(*node) == accept_data_loss)
         else {
             return Ok(if accept_data_loss {
                 IntentCommand::GiveUpRegion(region)
@@ -77,7 +81,7 @@ impl OperatorView<'_> {
 
     /// Returns whether a node runs and has all its data.
     fn is_complete(&self, node: NodeId) -> bool {
-        self.is_there(node) && !self.replaced.contains_key(&node)
+        self.is_running(node) && !self.replaced.contains_key(&node)
     }
 
     /// Returns whether each active layout has enough complete members to store a change.
@@ -90,14 +94,16 @@ impl OperatorView<'_> {
         })
     }
 
-    fn is_there(&self, node: NodeId) -> bool {
+    /// Returns whether this node or gossip has any sign that a node runs.
+    fn is_running(&self, node: NodeId) -> bool {
         node == self.own.node
             || self.alive.contains(&node)
             || matches!(self.gossip.liveness(node), Liveness::Alive | Liveness::Suspect)
                 && self.gossip.member(node).is_some()
     }
 
-    /// Returns the partitions that have too few complete replicas.
+    /// Returns the partitions that have too few complete replicas to finish the rebalancing after
+    /// the removal of `node`.
     fn short_of_replicas(&self, node: NodeId) -> Vec<Partition> {
         let is_left = |holder: &&NodeId| self.is_complete(**holder);
         let is_short = |ring: &Ring, partition: Partition| {

@@ -14,19 +14,23 @@ impl<T: Copy> ReportView<'_, T> {
 
     /// Returns one warning for each peer and cause.
     pub(crate) fn stall_warnings(&self, now: Instant) -> impl Iterator<Item = String> {
-        self.failing_repairs(now).into_iter().filter(|failing| failing.is_stalled).filter_map(|failing| {
-            let (first, others) = failing.partitions.split_first()?;
-            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-            Some(format!(
-                "repair is stalled: {} has made no progress with {} for {} min in partition {} ({}){more}, because {} \
-                 (docs/runbooks/stalled-repair.md)",
-                self.view.own.name,
-                self.view.name_of(failing.peer),
-                failing.for_s / 60,
-                first.index,
-                first.class,
-                failing.cause
-            ))
-        })
+        let stalled = self.failing_repairs(now).into_iter().filter(|failing| failing.is_stalled);
+        stalled.filter_map(|failing| self.stall_warning(&failing))
+    }
+
+    fn stall_warning(&self, failing: &FailingRepair) -> Option<String> {
+        let (first, others) = failing.partitions.split_first()?;
+        let more =
+            if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        Some(format!(
+            "repair is stalled: {} has made no progress with {} for {} min in partition {} ({}){more}, because {} \
+             (docs/runbooks/stalled-repair.md)",
+            self.view.own.name,
+            self.view.name_of(failing.peer),
+            failing.for_s / 60,
+            first.index,
+            first.class,
+            failing.cause
+        ))
     }
 }

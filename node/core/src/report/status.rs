@@ -13,7 +13,8 @@ use crate::cluster::metadata::ClusterMetadata;
 use crate::coordinator::{clock_dispute, clock_step};
 use crate::decommission::DRAINING;
 
-/// The receiver of a status. Names of collections are data.
+/// The receiver of a status. The names of keys and collections are user data, so only some clients
+/// may see them in warnings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Audience {
     Anyone,
@@ -81,8 +82,9 @@ impl<T: Copy> ReportView<'_, T> {
         warnings
     }
 
+    /// Checks that other nodes have confirmed this node's data directory.
     pub(super) fn check_confirmed(&self) -> Result<(), String> {
-        if self.health.is_proven {
+        if self.health.is_confirmed {
             return Ok(());
         }
         let served = if self.health.serves_relaxed { "only weak and sloppy" } else { "no" };
@@ -97,6 +99,7 @@ impl<T: Copy> ReportView<'_, T> {
         ))
     }
 
+    /// Returns the reason why this node serves no requests, if there is one.
     fn serving(&self) -> Result<(), String> {
         if let Some(warning) = &self.view.state.damage_warning {
             return Err(format!("storage failed: {warning}"));
@@ -213,7 +216,7 @@ impl<T: Copy> ReportView<'_, T> {
         warnings
     }
 
-    /// Returns warnings about the consequences of a long absence.
+    /// Returns warnings about the members that tombstone GC or a recovering node waits for.
     fn absence_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let days = self.tombstone_gc.waiting_days;
@@ -301,12 +304,13 @@ pub(crate) fn formation_progress(
     failed_seeds: &BTreeMap<String, String>,
 ) -> String {
     let failed = failed_seeds.iter().map(|(seed, reason)| format!("; seed {seed}: {reason}"));
-    std::iter::once(metadata.standing().to_string()).chain(failed).collect()
+    std::iter::once(metadata.formation_status().to_string()).chain(failed).collect()
 }
 
 const OUTDATED: &str = "the data directory has missed tombstone GC, and some of its partitions have no complete replica to catch up from: \
     start the other nodes with their newest directories; if those are lost, move this one away, start the node empty, and import \
     the output of `shoal store export` (docs/runbooks/away-node.md#an-outdated-data-directory)";
 /// Days after which the status warns of a reachable node that tombstone GC waits for. Guess: longer
-/// than most rebalancings.
+/// than most rebalancings. With fewer, those would cause false alarms; with more, tombstones would
+/// pile up unnoticed.
 const SLOW_ROUND_DAYS: u16 = 3;

@@ -22,10 +22,13 @@ use super::OperatorView;
 pub(crate) enum Topic {
     /// This node's status, in which each member has to confirm its entry.
     Status(Box<Status>),
+    /// Each node's list of the members.
     Members,
     Repair,
+    /// The size of each partition.
     Sizes,
     Regions(Option<RegionSync>),
+    /// What each replica has of one key, and the hints for it.
     Key(Place, Partition),
     /// The progress of these indexes.
     Indexes(KeyspaceId, Vec<Index>),

@@ -56,12 +56,12 @@ pub(crate) struct OwnSettings<'a> {
 pub(crate) struct OwnState {
     /// The durable incarnation of the store.
     pub(crate) incarnation: Actor,
-    /// Whether at least one store serves.
+    /// Whether the store works.
     pub(crate) is_store_serving: bool,
     /// Whether this node has all its data.
     pub(crate) is_synced: bool,
     pub(crate) presence: Presence,
-    /// Whether the data directory has missed a horizon.
+    /// Whether the data directory has missed a purge of tombstones.
     pub(crate) is_outdated: bool,
     /// The directories with files that were set aside.
     pub(crate) set_aside: Vec<String>,
@@ -94,7 +94,7 @@ pub(crate) struct ReportView<'a, T> {
 /// The conditions that keep this node from serving, or cause a warning.
 pub(crate) struct NodeHealth<'a> {
     /// Whether other nodes have confirmed that the data directory is not an outdated copy.
-    pub(crate) is_proven: bool,
+    pub(crate) is_confirmed: bool,
     /// Whether the directory check allows weak and sloppy requests.
     pub(crate) serves_relaxed: bool,
     /// The present condition, which gossip learns at the next tick.
@@ -114,7 +114,7 @@ pub(crate) struct NodeHealth<'a> {
     /// How far the time in use is ahead of the trusted time, or behind it if negative; `None`
     /// unless that is very far.
     pub(crate) clock_step_ms: Option<i64>,
-    /// Whether a value is due by clocks that are still doubted after a start.
+    /// Whether a value should have expired by the clocks, which are not trusted yet after a start.
     pub(crate) has_late_expiries: bool,
     /// Days by which the calendar is ahead of the date; `None` if they are few.
     pub(crate) calendar_ahead_days: Option<u16>,

@@ -1,12 +1,11 @@
-//! Remembers the last ack of each other node, to recognize an outdated copy of a data
+//! Remembers how far each other node has acknowledged writes, to recognize an old copy of its data
 //! directory.
 //!
-//! A process that claims a store must have every write that the store has ever acknowledged.
-//! If it lacks one, its directory is an outdated copy. The list of processes in the directory does
-//! not show this if the copy was made while the last process ran.
-//! Shape: the position of the last ack in the store's change feed, by the store's incarnation and
-//! the process. The witness stores the positions with its
-//! notes.
+//! The list of processes does not expose a copy that was made while the last process was still
+//! running: the copy lists that process, too. But such a copy ends earlier than the log that the
+//! process went on to write. So a witness remembers the highest *position* (log sequence number)
+//! that it has seen from each store and process, and compares it with the end that a claim reports.
+//!
 //! Invariant: the positions of a process stay until a later process has shown that it has them.
 
 use std::collections::BTreeMap;
@@ -33,8 +32,8 @@ struct Sender {
 }
 
 impl Sender {
-    /// Returns where the claimant's directory has the end of this store and process, if it lists
-    /// both.
+    /// Returns the position up to which the claimant's directory has the writes of this store and
+    /// process; `None` if the claim does not list them.
     fn end_in<T>(&self, claim: &Claim<T>) -> Option<Lsn> {
         if claim.store != Some(self.store) {
             return None;

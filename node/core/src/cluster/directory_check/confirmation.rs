@@ -23,6 +23,7 @@ pub(super) struct Confirmation {
     in_flight: SortedMap<u64, NodeId>,
     /// When the nodes that have not responded are asked again.
     again_at: Instant,
+    /// Whether enough nodes have confirmed the claim, so that it is not repeated.
     has_response: bool,
     /// Whether a node refused because another process of this node is running.
     is_taken: bool,
@@ -55,6 +56,8 @@ impl<T: Copy> DirectoryCheck<T> {
         }
 
         let me = view.me;
+
+        // Confirmations count only for the incarnation that they were asked about.
         let confirmation =
             self.confirmation.take().filter(|confirmation| confirmation.store == store);
         let mut confirmation = confirmation.unwrap_or_else(|| Confirmation {
@@ -160,6 +163,8 @@ impl<T: Copy> DirectoryCheck<T> {
         // After any other refusal the node counts as asked, until the request is repeated.
         let PeerResponse::Process { boot_nonce: Some(noted) } = *response else { return };
         confirmation.in_flight.remove(&number);
+
+        // The witness names the process that it has noted for this store.
         if noted == self.boot_nonce {
             confirmation.confirmed_by.insert(from);
             self.count_confirmations(now, view, out);
@@ -190,34 +195,39 @@ impl<T: Copy> DirectoryCheck<T> {
 
         let confirmed =
             confirmation.confirmed_by.iter().filter(|node| layout.lists(**node)).count();
-        // The node that knows better need not be among the first to respond. So every claim waits
-        // for all nodes that were asked, and the first one also for members that are not connected.
-        // After `RESPONSE_TIMEOUT` a majority is enough.
-        let is_complete = self.is_proven || confirmed == layout.members().len();
-        let is_heard =
-            confirmation.in_flight.is_empty() && is_complete || confirmation.again_at <= now;
-        self.is_overdue |= !self.is_proven && confirmation.again_at <= now;
+        // The one node that would object need not be among the first to respond. So the claim waits
+        // for all nodes that were asked, and the first claim also for members that are not
+        // connected yet. After `RESPONSE_TIMEOUT`, a majority is enough.
+        let is_complete = self.is_confirmed || confirmed == layout.members().len();
+        let has_timed_out = confirmation.again_at <= now;
+        let is_heard = (confirmation.in_flight.is_empty() && is_complete) || has_timed_out;
+        self.is_overdue |= !self.is_confirmed && has_timed_out;
+
         let has_majority =
             is_majority(layout, view.me, |node| confirmation.confirmed_by.contains(&node));
         if confirmation.has_response || confirmation.is_taken || !is_heard || !has_majority {
             return;
         }
 
+        // The directory is confirmed.
         confirmation.has_response = true;
         self.is_overdue = false;
-        if !std::mem::replace(&mut self.is_proven, true) {
+        if !std::mem::replace(&mut self.is_confirmed, true) {
             self.duplicate_claims.clear_duplicate();
+
+            // Even a directory that is not an old copy may have been replaced by another store
+            // since it last ran.
             if view.metadata.is_superseded() {
                 return self.check_own_store(view, out);
             }
-            out.push(Effect::Proven);
+            out.push(Effect::Confirmed);
         }
     }
 }
 
-/// Returns whether the nodes that `agree` can confirm a process of `claimant`: most members of its
-/// region, or of the cluster if the region is small. Never either of the two, because those need
-/// not have a witness in common.
+/// Returns whether the nodes that `agree` are enough to confirm a process of `claimant`: a majority
+/// of its region, or of the cluster if the region is small. For each node only one of the two
+/// counts, because a majority of its region and one of the cluster need not share a witness.
 pub(super) fn is_majority(
     layout: &Layout,
     claimant: NodeId,
@@ -234,8 +244,8 @@ pub(super) fn is_majority(
         > near_count / 2
 }
 
-/// Fewest members with which a region confirms alone. One has no witness, and two could not start
-/// without each other.
+/// Fewest members with which a region confirms alone. A single member would have no witness, and of
+/// two members neither could start without the other.
 const REGION_MEMBERS_MIN: usize = 3;
 /// Time for a confirmation, which takes one round trip and one sync.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

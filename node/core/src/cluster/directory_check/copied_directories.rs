@@ -65,6 +65,8 @@ impl<T: Copy> DirectoryCheck<T> {
         if !view.store.is_serving() {
             return out.push(claim.refuse(Refusal::Storage));
         }
+
+        // A claim without a store only asks whether this process still runs.
         if claim.store.is_none() {
             return out.push(self.respond_to_probe(view, &claim));
         }
@@ -93,7 +95,8 @@ impl<T: Copy> DirectoryCheck<T> {
 
     /// Responds to another node that asks whether this process still runs.
     fn respond_to_probe(&mut self, view: &DirectoryView<'_>, claim: &Claim<T>) -> Effect<T> {
-        if !self.is_proven() || view.metadata.is_superseded() {
+        // Only a confirmed process whose store still counts may keep the other one out.
+        if !self.is_confirmed() || view.metadata.is_superseded() {
             // That node will confirm the other process now, and one node must not count for both.
             self.forget_confirmation(claim.from);
             return claim.refuse(Refusal::NotSynced);
@@ -114,6 +117,8 @@ impl<T: Copy> DirectoryCheck<T> {
             return;
         }
         let Some((claim, _)) = disputed.remove(&number) else { return };
+
+        // The connected process stays if it is confirmed. Otherwise it has given way.
         if matches!(response, PeerResponse::Process { .. }) {
             out.push(claim.refuse(Refusal::Taken));
         } else {

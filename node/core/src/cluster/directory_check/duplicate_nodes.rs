@@ -27,7 +27,7 @@ use super::{CheckPurpose, CheckResponse, DirectoryCheck, DirectoryView, Effect, 
 #[derive(Debug, Default)]
 pub(super) struct DuplicateConnections {
     /// Connected processes that were asked whether they still run, by node.
-    in_flight: SortedMap<NodeId, Inquiry>,
+    in_flight: SortedMap<NodeId, Probe>,
     /// The process of each node that last asked for a confirmation, and when.
     claimants: SortedMap<NodeId, (u64, Instant)>,
     /// Until this time, this process assumes that another process of its node is running.
@@ -38,9 +38,9 @@ pub(super) struct DuplicateConnections {
     was_superseded: bool,
 }
 
-/// The request to a connected process whether it still runs.
+/// The request that asks a connected process whether it still runs.
 #[derive(Debug)]
-struct Inquiry {
+struct Probe {
     process: u64,
     number: u64,
     at: Instant,
@@ -59,14 +59,14 @@ impl DuplicateConnections {
         self.has_own || self.refused_until.is_some()
     }
 
-    /// Notes that a process asks for a confirmation. If it has given way before, it must be asked
-    /// again.
+    /// Notes that a process asks for a confirmation. If it has given way to another process before,
+    /// that response no longer counts.
     pub(super) fn note_claim(&mut self, now: Instant, node: NodeId, process: u64) {
         self.claimants.insert(node, (process, now));
         if self
             .in_flight
             .get(&node)
-            .is_some_and(|inquiry| inquiry.process == process && inquiry.stays != Some(true))
+            .is_some_and(|probe| probe.process == process && probe.stays != Some(true))
         {
             self.in_flight.remove(&node);
         }
@@ -98,7 +98,8 @@ impl<T: Copy> DirectoryCheck<T> {
             return Err(not_yet("another process runs as this node; waiting for it to end"));
         }
         let linked = match view.linked.get(&node).copied() {
-            // The claimant cannot be asked before this node has dialed it.
+            // Another process has just made a claim, but cannot be asked until this node has
+            // connected to it.
             None if self.duplicate_connections.has_other_claimant(now, node, process) => {
                 return Err(not_yet(PROBING));
             }
@@ -106,28 +107,29 @@ impl<T: Copy> DirectoryCheck<T> {
             Some(_) | None => return Ok(()),
         };
 
-        let known = self
-            .duplicate_connections
-            .in_flight
-            .get(&node)
-            .filter(|inquiry| inquiry.process == linked);
+        let known =
+            self.duplicate_connections.in_flight.get(&node).filter(|probe| probe.process == linked);
         match known {
-            Some(Inquiry { stays: Some(false), at, .. }) if now < *at + PROBE_AGAIN_AFTER => {
+            // The connected process has given way, or has not responded in time.
+            Some(Probe { stays: Some(false), at, .. }) if now < *at + PROBE_AGAIN_AFTER => {
                 self.duplicate_connections.claimants.remove(&node);
                 Ok(())
             }
-            Some(Inquiry { stays: None, at, .. }) if *at + GONE_AFTER <= now => Ok(()),
-            Some(Inquiry { stays: Some(true), at, .. }) if now < *at + PROBE_AGAIN_AFTER => {
+            Some(Probe { stays: None, at, .. }) if *at + GONE_AFTER <= now => Ok(()),
+            // It still runs, and keeps its place.
+            Some(Probe { stays: Some(true), at, .. }) if now < *at + PROBE_AGAIN_AFTER => {
                 Err(RequestError::DuplicateNode { name: member.name.clone() })
             }
-            Some(Inquiry { stays: None, .. }) => Err(not_yet(PROBING)),
-            Some(Inquiry { stays: Some(_), .. }) | None => {
+            // Its response is still awaited.
+            Some(Probe { stays: None, .. }) => Err(not_yet(PROBING)),
+            // It was not asked yet, or its response is too old.
+            Some(Probe { stays: Some(_), .. }) | None => {
                 // If another process uses the address by now, this request ends the connection at
                 // once.
                 let number = self.probe_process(CheckPurpose::DuplicateConnection, node, out);
                 self.duplicate_connections
                     .in_flight
-                    .insert(node, Inquiry { process: linked, number, at: now, stays: None });
+                    .insert(node, Probe { process: linked, number, at: now, stays: None });
                 Err(not_yet(PROBING))
             }
         }
@@ -136,26 +138,27 @@ impl<T: Copy> DirectoryCheck<T> {
     /// Handles the response to a request of `accept_process`.
     pub(super) fn on_connection_probe_response(&mut self, received: CheckResponse<'_>) {
         let CheckResponse { from, number, response } = received;
-        let inquiry = self
+        let probe = self
             .duplicate_connections
             .in_flight
             .get_mut(&from)
-            .filter(|inquiry| inquiry.number == number);
-        if let Some(inquiry) = inquiry {
-            inquiry.stays = Some(matches!(response, PeerResponse::Process { .. }));
+            .filter(|probe| probe.number == number);
+        if let Some(probe) = probe {
+            probe.stays = Some(matches!(response, PeerResponse::Process { .. }));
         }
     }
 
     /// Handles the refusal of another node, which is connected to another process of this node.
     pub(super) fn refused_as_duplicate(&mut self, now: Instant, view: &DirectoryView<'_>) {
-        if self.is_proven() {
+        // A confirmed process that a majority is connected to is the one that stays.
+        if self.is_confirmed() {
             let is_linked = |node: NodeId| node == view.me || view.linked.contains_key(&node);
             if view.layout.is_none_or(|layout| is_majority(layout, view.me, is_linked)) {
                 return;
             }
             // The other process has taken this one's place while the network was split, and has
             // acknowledged writes since.
-            self.is_proven = false;
+            self.is_confirmed = false;
             self.confirmation = None;
         }
         if !self.duplicate_connections.is_refused(now) {
@@ -194,7 +197,7 @@ impl<T: Copy> DirectoryCheck<T> {
         // votes of the node, unless the witnesses find it outdated.
         let own = view.store.leases().incarnation;
         let named = view.layout.and_then(|layout| layout.stores().get(&view.me));
-        if !self.is_proven && named.is_some_and(|store| store.incarnation == own) {
+        if !self.is_confirmed && named.is_some_and(|store| store.incarnation == own) {
             return;
         }
 
@@ -203,7 +206,7 @@ impl<T: Copy> DirectoryCheck<T> {
                 "another data directory was used under this node's id; resyncing from other replicas: check \
                  that only one process runs as this node"
             );
-            out.push(if self.is_proven { Effect::RenewIntact } else { Effect::Renew });
+            out.push(if self.is_confirmed { Effect::RenewIntact } else { Effect::Renew });
         } else if !std::mem::replace(&mut self.duplicate_connections.has_own, true) {
             tracing::error!(
                 "another process runs as this node; refusing requests: stop the other process, then restart this one"
@@ -218,7 +221,9 @@ fn not_yet(reason: &str) -> RequestError {
 
 const PROBING: &str =
     "another process with the same node id is connected; checking whether it still runs";
-/// How long the response of a process counts. Guess: a few attempts of the other process.
+/// How long the response to a probe counts. Guess: a few connection attempts of the other process.
+/// With less, it could expire before the next attempt uses it; with more, a process that has ended
+/// would keep its successor out for longer.
 const PROBE_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// How long a refusal counts: longer than a process waits between two attempts to link.
 const REFUSED_FOR: Duration = Duration::from_secs(5);

@@ -15,7 +15,7 @@ pub(crate) enum Effect<T> {
     /// Write the notes to the store. `Input::Persisted` follows.
     Persist(Bytes),
     /// This incarnation is confirmed, so the data directory is not an outdated copy.
-    Proven,
+    Confirmed,
     /// Give the store a new incarnation, because it may lack acknowledged writes.
     Renew,
     /// Give the store a new incarnation, although it has everything that it ever acknowledged.

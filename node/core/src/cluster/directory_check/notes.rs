@@ -17,8 +17,9 @@ use crate::rules::Rule;
 
 #[derive(Debug, Default)]
 pub(super) struct WitnessNotes {
-    /// The processes that used this data directory before this one, the latest last. Each has its
-    /// own end, because the writes of an unconfirmed process would hide a gap before it.
+    /// The processes that used this data directory before this one, the latest last. Each has the
+    /// position at which its writes end. A single position would not do: a process that wrote
+    /// before it was confirmed could move it past the writes that the copy lacks.
     pub(super) earlier: Vec<EarlierProcess>,
     boot_nonce: u64,
     /// The boot nonce of the last process of each store.
@@ -64,6 +65,8 @@ impl WitnessNotes {
                 )));
             }
         };
+
+        // The process that wrote the blob is now an earlier one, and ends where the log ends.
         earlier.extend(last.map(|boot_nonce| EarlierProcess { boot_nonce, held }));
         earlier.drain(..earlier.len().saturating_sub(EARLIER_MAX));
         let seen = seen.into_iter().collect();
@@ -84,8 +87,9 @@ impl WitnessNotes {
         bytes.into()
     }
 
-    /// Notes a process that used its directory after the processes in `earlier`. Returns `None` if
-    /// there is no capacity.
+    /// Notes the process that claims a store, if its directory lists the process that was noted
+    /// before. Otherwise the old note stays, and the response with it is the objection. Returns
+    /// `None` if the table is full.
     pub(super) fn note(
         &mut self,
         store: Actor,
@@ -112,6 +116,7 @@ impl WitnessNotes {
         });
     }
 
+    /// Returns the response to a claim: the process that is noted for the store.
     pub(super) fn seen(&self, store: Actor) -> PeerResponse {
         PeerResponse::Process { boot_nonce: self.seen.get(&store).copied() }
     }

@@ -124,6 +124,6 @@ impl<T: Copy> Witness<T> {
     }
 }
 
-/// Least time between two writes of positions. Each delays the WAL by two syncs, and a
-/// loss of power takes back the positions since the last one.
+/// Least time between two writes of the positions in `acked`. A shorter time costs more syncs, two
+/// for each write. After a power failure, the positions of up to this time are lost.
 const POSITIONS_PERIOD: Duration = Duration::from_secs(2);

@@ -1,10 +1,14 @@
 //! Areas: how a new keyspace gets one, and how an operator changes their regions.
 //!
-//! Shape: an area exists while a keyspace uses it. A proposed keyspace claims the area's number in
-//! its class. Once a majority holds the proposal, its creator knows every earlier claim, and
-//! publishes the area if there is none.
-//! Source: docs/design/regions.md#areas. Invariant: a number changes its meaning only while no
-//! keyspace uses it.
+//! An *area* is a named list of the regions that store a keyspace. Replication classes refer to it
+//! by a number of one byte, and the number is free again when no keyspace uses it. Two nodes could
+//! pick the same number at the same time. So a proposed keyspace only *claims* the number. Once a
+//! majority has stored the proposal, its creator knows every earlier claim, and publishes the area
+//! if there is no conflict.
+//!
+//! Source: docs/design/regions.md#areas.
+//!
+//! Invariant: a number changes its meaning only while no keyspace uses it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +25,9 @@ use super::state::{MetadataState, fingerprint};
 #[derive(Clone, Debug)]
 pub(super) enum AreaClaim {
     Default,
-    /// That of another keyspace, in this generation.
+    /// An existing area. Its generation shows later whether the number still means the same area.
     Shared(u64),
+    /// An area that is published with the keyspace, and the time of the claim.
     New(Area, Hlc),
 }
 
@@ -58,21 +63,24 @@ impl MetadataState {
         hlc: Hlc,
     ) -> Result<AreaClaim, RequestError> {
         let intent = self.intent();
-        // Also without regions, because a class never changes, and the cluster may get some.
+        // A consistent keyspace is marked as spread over regions even if there are none yet,
+        // because its class never changes.
         spec.class.is_spread = spec.kind.has_votes();
         spec.class.area = 0;
         let Some(wanted) = wanted else { return Ok(AreaClaim::Default) };
         let name = &wanted.name;
         check_name(name)?;
 
+        // An existing area is shared, unless the request contradicts its settings.
         if let Some((number, known)) = self.area_named(name) {
-            let differs = !wanted.regions.is_empty() && wanted.regions != known.area.regions;
-            let differs = differs
-                || wanted
-                    .consistent_regions
-                    .as_ref()
-                    .is_some_and(|wanted| wanted != known.area.regions_for(true));
-            if differs || (wanted.is_confined && !known.area.is_confined) {
+            let has_other_regions =
+                !wanted.regions.is_empty() && wanted.regions != known.area.regions;
+            let has_other_consistent_regions = wanted
+                .consistent_regions
+                .as_ref()
+                .is_some_and(|wanted| wanted != known.area.regions_for(true));
+            let lacks_confinement = wanted.is_confined && !known.area.is_confined;
+            if has_other_regions || has_other_consistent_regions || lacks_confinement {
                 return Err(bad(format!(
                     "area `{name}` exists with other settings; name another area"
                 )));
@@ -84,12 +92,13 @@ impl MetadataState {
             return Err(bad(UNNAMED.into()));
         }
         check_regions(&wanted, &intent)?;
-        // Only the creator of a consistent keyspace means its regions to be spread over.
+        // A majority over two regions fails with either of them. So later consistent keyspaces of
+        // the area avoid that, unless the creator has asked for it with one.
         let wanted = if spec.class.is_spread { wanted } else { wanted.avoiding_two_regions() };
         let name = &wanted.name;
 
-        // The search begins at a hash, so that concurrent claims meet if they have one name, and
-        // rarely otherwise.
+        // Search for a free number from a hash of the name. Concurrent claims for one name then get
+        // the same number and see their conflict, and those for different names rarely collide.
         let claimed: BTreeSet<u8> = self.keyspaces.records.values().map(area_of).collect();
         let start = fingerprint(name.as_bytes()) as u8;
         let free = (start..=u8::MAX)
@@ -135,6 +144,8 @@ impl MetadataState {
         }
 
         let AreaClaim::New(area, hlc) = claim else { return Ok(true) };
+
+        // The generation must exceed that of every earlier use of the number.
         let generation = intent
             .areas
             .get(&number)

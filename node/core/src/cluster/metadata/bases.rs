@@ -1,9 +1,12 @@
 //! The versions of the cluster metadata on which the differences in messages are based.
 //!
-//! Shape: a message is based on a state that its receiver has shown. So a node keeps the last state
-//! of each peer to write, and its own recent states to read. If the receiver lacks the base, the
-//! sender repeats its state whole.
+//! A message carries only the difference between the sender's state and a *base*, a state that the
+//! receiver has had. So a node keeps the last state of each peer, to compute differences for it,
+//! and its own recent states, to apply the differences that it gets. If the receiver no longer has
+//! the base, the sender repeats its whole state.
+//!
 //! Source: docs/design/layouts.md#exchanging-changes.
+//!
 //! Invariant: a wrong base costs bytes and a round trip, and never gives a wrong state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -49,8 +52,9 @@ impl DiffBases {
             return state.whole();
         }
         let mut base = self.peers.get(&to).cloned().unwrap_or_default();
-        // After a restart or a join, the peer most likely has the schema already, from its disk or
-        // from another node.
+        // If this node knows little of the peer's schema, one of them has just started. The peer
+        // most likely has the schema already, from its disk or from another node, so it is left
+        // out.
         if state.schema.count() > 2 * base.schema.count() + SMALL_PARTS_COUNT {
             base.schema = state.schema.clone();
         }
@@ -68,5 +72,7 @@ impl DiffBases {
 /// Number of own states that are kept: enough for each of 100 nodes to report both steps of a
 /// rebalancing.
 const OWN_COUNT_MAX: usize = 256;
-/// Number of parts that are cheaper to send than to risk another round trip. Guess.
+/// Number of parts that are sent even if the peer probably has them. Guess. With fewer, a peer that
+/// lacks them costs another round trip more often; with more, each restart sends more needless
+/// bytes.
 const SMALL_PARTS_COUNT: usize = 32;

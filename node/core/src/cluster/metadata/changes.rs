@@ -1,16 +1,23 @@
-//! Changes of keyspaces, until a majority has stored them.
+//! Creating, changing and dropping keyspaces.
 //!
-//! Shape: a change alters the working state at once, and then waits until a `majority` holds it
-//! durably. Creating a keyspace takes two such steps, propose and establish (see `keyspaces`). A
-//! creator withdraws if it sees an established competitor or an older proposed one; the oldest
-//! proposal waits until the others are gone. Any two majorities share a member, so of two
-//! competitors at least one sees the other before it establishes.
-//! The verdict on a drop or a new setting also waits a short time for the other reachable nodes,
-//! because the caller's next request can go to any of them. A creation need not wait: nodes look up
-//! the keyspaces that they do not know. A change has a deadline, after which the caller is told
-//! what is true then.
+//! A change alters this node's working state at once. The client gets its *verdict* when a majority
+//! has stored the change, or at the deadline.
+//!
+//! Two nodes may create the same name at the same time, so a creation takes two steps, each stored
+//! by a majority:
+//!
+//! 1. *Propose* the keyspace. Clients cannot see it yet. The majority responds with its states, and
+//!    any two majorities share a member. So of two competing creators, at least one sees the other.
+//! 2. *Establish* it, if no competitor is known. A creator that sees an established keyspace or an
+//!    older proposal withdraws its own. The oldest proposal waits until the others are gone.
+//!
+//! A drop or a new setting also waits a short time for the other reachable nodes, because the
+//! client's next request can go to any of them. A creation need not: a node that does not know a
+//! keyspace asks the others.
+//!
 //! Source: docs/design/layouts.md#cluster-metadata.
-//! Invariants: at most one keyspace of a name is established; every change gets exactly one
+//!
+//! Invariants: at most one keyspace of a name is established. Every change gets exactly one
 //! verdict.
 
 use std::collections::BTreeMap;
@@ -71,8 +78,8 @@ struct PendingChange {
     /// The keyspace when the change began.
     info: KeyspaceInfo,
     step: ChangeStage,
-    /// The verdict was sent. An established keyspace is followed on until a majority holds it, even
-    /// after the caller was told `unknown`.
+    /// Whether the verdict was sent. An established keyspace stays pending even after the verdict
+    /// `unknown`, because this node must not show it until a majority has stored it.
     has_response: bool,
 }
 
@@ -114,9 +121,9 @@ impl PendingChange {
         let stored = self.wait.verdict(now, state);
         match self.step {
             ChangeStage::Drop => Some(stored?.map(|()| self.info.clone())),
-            // The majority must store a proposal before it settles a later day. Otherwise a node
-            // could move the horizon without the record, and drop its id as unused. `state`
-            // includes the states with which the majority has responded.
+            // Tombstone GC marks all unused ids of past days as dropped. If a member had finished
+            // with this id's day before it stored the proposal, the id may be dropped later. So the
+            // creation fails, and can be repeated.
             ChangeStage::Propose(_) if state.stability.latest_settled() > day_of(id) => {
                 state.keyspaces.drop(id);
                 Some(Err(self.wait.unavailable(state)))
@@ -126,14 +133,13 @@ impl PendingChange {
             {
                 Some(Err(RequestError::KeyspaceGone { id }))
             }
-            ChangeStage::Establish | ChangeStage::Set { .. } => stored?
-                .map(|()| {
-                    state.keyspaces.records.get(&id).map(|record| record.info(id, &state.intent()))
-                })
-                .transpose(),
+            ChangeStage::Establish | ChangeStage::Set { .. } => match stored? {
+                Ok(()) => Some(Ok(state.keyspaces.records.get(&id)?.info(id, &state.intent()))),
+                Err(error) => Some(Err(error)),
+            },
             ChangeStage::Propose(ref claim) => {
-                let outcome = self.rivalry(state, now >= self.wait.deadline);
-                if let Rivalry::Lost = outcome {
+                let outcome = self.name_conflict(state, now >= self.wait.deadline);
+                if let NameConflict::Lost = outcome {
                     state.keyspaces.drop(id);
                     return Some(Err(RequestError::KeyspaceExists {
                         name: self.info.name.clone(),
@@ -143,9 +149,13 @@ impl PendingChange {
                     state.keyspaces.drop(id);
                     return Some(Err(self.wait.unavailable(state)));
                 }
-                if matches!(outcome, Rivalry::Alone) && stored == Some(Ok(())) {
+
+                // A majority has stored the proposal and knows no competitor, so it can be
+                // established.
+                if matches!(outcome, NameConflict::Alone) && stored == Some(Ok(())) {
                     match state.settle_claim(&self.info, claim) {
                         Ok(true) => {}
+                        // Its new area cannot be published yet.
                         Ok(false) => return None,
                         Err(error) => {
                             state.keyspaces.drop(id);
@@ -163,20 +173,20 @@ impl PendingChange {
 
     /// Compares this proposal with the other records of its name. `is_over`: the deadline has
     /// passed.
-    fn rivalry(&self, state: &MetadataState, is_over: bool) -> Rivalry {
+    fn name_conflict(&self, state: &MetadataState, is_over: bool) -> NameConflict {
         let named = state.keyspaces.named(&self.info.name);
         let mine = named.iter().position(|(id, _)| *id == self.info.id);
         let is_yielding = mine != Some(0) || named.iter().any(|(_, record)| record.is_established);
         match named.len() {
-            1 if !is_yielding => Rivalry::Alone,
-            _ if is_yielding || is_over => Rivalry::Lost,
-            _ => Rivalry::Waiting,
+            1 if !is_yielding => NameConflict::Alone,
+            _ if is_yielding || is_over => NameConflict::Lost,
+            _ => NameConflict::Waiting,
         }
     }
 }
 
 /// Position of a proposed keyspace among the records of its name.
-enum Rivalry {
+enum NameConflict {
     Alone,
     /// The other proposals will withdraw.
     Waiting,
@@ -193,9 +203,9 @@ pub(super) struct Changes {
     /// not stored, because a restored directory would then repeat ids.
     last_ids: [Option<KeyspaceId>; 2],
     pending: Vec<PendingChange>,
-    /// Whether the state is known to be the store's latest. In an older copy, a keyspace that was
-    /// established since may only be proposed.
-    is_proven: bool,
+    /// Whether the directory check has shown that the state is not an old copy. In such a copy, a
+    /// keyspace that was established since may look like an abandoned proposal.
+    is_confirmed: bool,
 }
 
 impl Changes {
@@ -206,24 +216,24 @@ impl Changes {
             hlc: Hlc(0),
             last_ids: [None; 2],
             pending: Vec::new(),
-            is_proven: false,
+            is_confirmed: false,
         }
     }
 
-    /// Continues under a new incarnation, whose state is not proven yet.
-    pub(super) const fn go_on_as(&mut self, store: Actor) {
+    /// Continues under a new incarnation, which other nodes have not confirmed yet.
+    pub(super) const fn set_incarnation(&mut self, store: Actor) {
         self.store = store;
         self.last_ids = [None; 2];
-        self.is_proven = false;
+        self.is_confirmed = false;
     }
 
-    pub(super) const fn is_proven(&self) -> bool {
-        self.is_proven
+    pub(super) const fn is_confirmed(&self) -> bool {
+        self.is_confirmed
     }
 
     /// Notes that no member knows more of this store's state than the store itself.
-    pub(super) const fn proven(&mut self) {
-        self.is_proven = true;
+    pub(super) const fn set_confirmed(&mut self) {
+        self.is_confirmed = true;
     }
 
     /// Begins a change: alters `state`, or returns the verdict at once.
@@ -239,6 +249,8 @@ impl Changes {
                 reason: "the cluster is not formed yet".into(),
             }));
         }
+
+        // The marker must be later than all known ones, even if this node's clock is behind.
         self.hlc = self.hlc.max(state.keyspaces.newest_hlc()).next(now.wall);
         let marker = Marker(self.hlc, self.store);
         let started = match change.command {
@@ -253,6 +265,8 @@ impl Changes {
             Err(error) => Some(Err(error)),
             Ok((info, None)) => Some(Ok(info)),
             Ok((info, Some(step))) => {
+                // A drop or a new setting waits for all reachable nodes, but for at most half its
+                // time.
                 let wait = WAIT_FOR_ALL_MAX.min(change.deadline.since(now.instant) / 2);
                 let for_all_until =
                     (!matches!(step, ChangeStage::Propose(_))).then_some(now.instant + wait);
@@ -289,12 +303,12 @@ impl Changes {
         peers: &MetadataPeers,
         verdicts: &mut Vec<(RequestId, KeyspaceResult)>,
     ) -> bool {
-        let left_over = self.left_over(state);
-        for id in &left_over {
+        let abandoned_proposals = self.abandoned_proposals(state);
+        for id in &abandoned_proposals {
             state.keyspaces.drop(*id);
         }
         if self.is_idle() {
-            return !left_over.is_empty();
+            return !abandoned_proposals.is_empty();
         }
         let before = state.keyspaces.clone();
         let reachable: Vec<NodeId> = peers.responsive().chain([self.node]).collect();
@@ -304,11 +318,13 @@ impl Changes {
                 if !std::mem::replace(&mut pending.has_response, true) {
                     verdicts.push((pending.request, verdict));
                 }
+
+                // Keep following an established keyspace until a majority has it.
                 is_unknown && matches!(pending.step, ChangeStage::Establish)
             }
             None => true,
         });
-        !left_over.is_empty() || state.keyspaces != before
+        !abandoned_proposals.is_empty() || state.keyspaces != before
     }
 
     /// Returns whether no change is pending.
@@ -381,9 +397,9 @@ impl Changes {
 
     /// Returns proposals that this store made before a restart. No caller waits for them, and only
     /// this store could establish them.
-    fn left_over(&self, state: &MetadataState) -> Vec<KeyspaceId> {
+    fn abandoned_proposals(&self, state: &MetadataState) -> Vec<KeyspaceId> {
         let is_mine = |record: &KeyspaceRecord| {
-            self.is_proven && record.created.1 == self.store && !record.is_established
+            self.is_confirmed && record.created.1 == self.store && !record.is_established
         };
         let is_pending =
             |id: &KeyspaceId| self.pending.iter().any(|pending| pending.info.id == *id);
@@ -401,6 +417,7 @@ struct NewKeyspace {
     claim: AreaClaim,
 }
 
+/// Checks the settings of a new keyspace, and chooses its area.
 fn prepare(
     name: &KeyspaceName,
     spec: KeyspaceSpec,
@@ -440,6 +457,7 @@ fn set(
     Ok((info, Some(ChangeStage::Set { change, marker })))
 }
 
+/// Drops the keyspace with this name, and all proposals of the name.
 fn drop_all(
     name: KeyspaceName,
     state: &mut MetadataState,
@@ -484,8 +502,9 @@ fn check(name: &KeyspaceName, spec: &KeyspaceSpec) -> Result<(), RequestError> {
     Err(RequestError::BadRequest { reason: reason.into() })
 }
 
-/// Longest delay of a verdict by nodes that the majority does not need. Guess: much longer than a
-/// round trip and a sync.
+/// Longest time that a verdict waits for nodes beyond the majority. Guess: much longer than a round
+/// trip and a sync. With less, a client's next request could reach a node that still shows the old
+/// keyspace; with more, one slow node would delay every command.
 const WAIT_FOR_ALL_MAX: Duration = Duration::from_secs(1);
 /// The same limit as in the ring.
 const REPLICAS_MAX: u8 = 15;

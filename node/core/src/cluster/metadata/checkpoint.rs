@@ -1,8 +1,10 @@
 //! The cluster metadata on disk: a checkpoint, and the difference from it to the latest state.
 //!
-//! Shape: two blobs, of which a change writes one, so it is atomic. Only changes of the schema
-//! cause a checkpoint. The difference that a new checkpoint leaves behind names another base, and
-//! is ignored.
+//! Writing thousands of keyspaces for each step of a rebalancing would be costly. So there are two
+//! blobs, and a change usually rewrites only the small one with the difference. When the schema has
+//! changed by too much, it writes a new checkpoint instead. Either way it writes one blob, so it is
+//! atomic. The old difference then names another base than the checkpoint, and is ignored.
+//!
 //! Source: docs/formats/metadata.md.
 
 use std::collections::BTreeMap;
@@ -38,6 +40,7 @@ impl MetadataCheckpoint {
                 Some(_) if whole.is_none() => {
                     return Err(encoding::malformed("the checkpoint is missing"));
                 }
+                // There is no difference, or it is from before the checkpoint.
                 Some(_) | None => whole,
             };
         let state = latest.map(|latest| encoding::decode(&latest, None)).transpose()?;

@@ -59,7 +59,7 @@ impl Copies {
             store_generations: BTreeMap::new(),
         };
         let encoded = encoding::encode(&durable, None);
-        copies.show(0, durable, encoded);
+        copies.set_durable(0, durable, encoded);
         copies
     }
 
@@ -82,7 +82,12 @@ impl Copies {
     }
 
     /// Replaces the durable copy and computes the cached values.
-    pub(super) fn show(&mut self, version: u64, durable: MetadataState, encoded: EncodedState) {
+    pub(super) fn set_durable(
+        &mut self,
+        version: u64,
+        durable: MetadataState,
+        encoded: EncodedState,
+    ) {
         let active = durable.active();
         // Keyspaces show their areas, which are in the layouts.
         if encoded.schema.fingerprint != self.encoded.schema.fingerprint || active != self.active {

@@ -82,7 +82,7 @@ enum StatePart {
     Member(NodeId, MemberProgress),
     Name(NodeId, String),
     Horizon(Horizon),
-    /// What the three variants above leave of it.
+    /// The fields of `Stability` that the three variants above do not contain.
     Stability(Stability),
     Index(DefinitionId, IndexEvidence),
 }
@@ -138,6 +138,7 @@ pub(super) fn decode(
     encoded: &EncodedState,
     similar: SimilarState<'_>,
 ) -> Result<MetadataState, StateError> {
+    // The schema is large and rarely changes, so it is copied from a state that has the same one.
     let mut state = MetadataState::default();
     let same_schema =
         similar.filter(|(_, other)| other.schema.fingerprint == encoded.schema.fingerprint);

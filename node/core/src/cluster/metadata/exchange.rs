@@ -40,15 +40,17 @@ impl ClusterMetadata {
         let has_room =
             self.waiting.iter().filter(|(to, ..)| *to == from).count() < WAITING_COUNT_MAX;
         let response = match body {
-            MetadataRequest::Compare(_) if !self.may_speak() => MetadataResponse::NotYet,
+            MetadataRequest::Compare(_) if !self.may_share_state() => MetadataResponse::NotYet,
             MetadataRequest::Compare(theirs) if theirs == self.fingerprint() => {
                 MetadataResponse::Same
             }
             MetadataRequest::Compare(theirs) => {
                 MetadataResponse::State(self.copies.bases.respond(&self.copies.encoded, theirs))
             }
+            // The sender counts the response towards a majority, so it leaves only when the joined
+            // state is durable.
             MetadataRequest::Join(bytes) => match self.learn(from, None, &bytes, out) {
-                Ok(theirs) if self.may_speak() && has_room => {
+                Ok(theirs) if self.may_share_state() && has_room => {
                     self.waiting.push((from, request, self.copies.version, theirs));
                     return self.respond_to_waiting(out);
                 }
@@ -78,9 +80,9 @@ impl ClusterMetadata {
                 peer.in_flight = None;
                 self.copies.bases.note_lacking(from);
             }
-            // A late response may belong to an earlier request, so it proves nothing. It may only
-            // avoid sending the state again. It must not do that while a change waits for acks, nor
-            // before the peer's state was read.
+            // `Same` may be a late response to an earlier request, so it never counts as an ack. It
+            // only saves sending the state again. Even that is wrong while a change waits for acks,
+            // or before the peer's state was read once.
             MetadataResponse::Same => {
                 if peer.in_flight.is_some() {
                     peer.heard_at.get_or_insert(self.copies.version);
@@ -96,8 +98,9 @@ impl ClusterMetadata {
         }
     }
 
-    /// Joins a peer's durable state, and returns it or the refusal. `requested_in` is the round of
-    /// the request that it responds to, if any.
+    /// Joins a peer's durable state into the working copy, and counts the peer for the changes that
+    /// wait. Returns that state, or the refusal. `requested_in` is the round of the request that
+    /// the state responds to, if any.
     pub(super) fn learn(
         &mut self,
         from: NodeId,
@@ -134,7 +137,7 @@ impl ClusterMetadata {
             peer.heard_at.get_or_insert(self.copies.version);
             // While a change waits for responses of a new round, only such a response may mark the
             // peer as up to date. Otherwise the peer would not be asked.
-            if !self.intents.is_hearing() || requested_in == Some(self.intents.round()) {
+            if !self.intents.is_reading_majority() || requested_in == Some(self.intents.round()) {
                 peer.known = Some(theirs.fingerprint());
             }
         }
@@ -149,23 +152,26 @@ impl ClusterMetadata {
             }
         }
 
-        let may_teach = state.incarnation(from).is_some() && state.may_teach(from);
-        if may_teach && state.incarnation(self.node) == Some(self.incarnation) {
+        // The two stores have met if the peer knows this one, and has not forgotten anything
+        // itself.
+        let is_informed = state.incarnation(from).is_some() && state.may_inform_replacement(from);
+        if is_informed && state.incarnation(self.node) == Some(self.incarnation) {
             self.met.entry(from).or_insert(self.copies.version);
         }
         self.copies.bases.note_peer(from, theirs.clone());
         Ok(theirs)
     }
 
+    /// Responds to the peers whose states have become durable here.
     pub(super) fn respond_to_waiting(&mut self, out: &mut Vec<MetadataEffect>) {
         // The state just joined may name another store of this node as the newest. Then this
         // store's copy does not count.
-        let may_speak = self.may_speak();
+        let may_share_state = self.may_share_state();
         let copies = &self.copies;
         self.waiting.retain(|&(to, request, version, ref theirs)| {
             let is_durable = version <= copies.durable_version;
             if is_durable {
-                let response = if may_speak {
+                let response = if may_share_state {
                     MetadataResponse::State(copies.encoded.since(theirs).encode())
                 } else {
                     MetadataResponse::NotYet
@@ -182,7 +188,7 @@ impl ClusterMetadata {
         self.peers.expire(now);
         let mine = self.fingerprint();
         let round = self.intents.round();
-        if self.copies.is_settled() && self.may_speak() {
+        if self.copies.is_settled() && self.may_share_state() {
             for to in self.peers.begin_push(mine, now) {
                 out.push(MetadataEffect::Request {
                     to,

@@ -1,16 +1,21 @@
 //! Formation of the cluster: when this store proposes a first layout, and when it votes for one.
 //!
-//! Shape: `advance` adds one proposal or one vote to the state if it is time to. The caller makes
-//! the state durable before other nodes see it. A store proposes only if
-//! - it knows no formed layout, and no proposal that may still be formed;
-//! - `expect` members, itself included, are reachable, and it has read their states: none has a
-//!   layout;
-//! - every configured seed is one of them, so competing proposals share the common seed;
-//! - its node has the smallest id that it has heard of;
-//! - for a cluster of one node (`expect` 1, no seeds), the operator asked for that explicitly.
+//! Later layouts can be joined, but the first one must be unique: two halves that each formed a
+//! cluster could never be merged. `founding` has the rules of the vote. A store proposes only if
 //!
-//! Source: docs/design/layouts.md#formation. Invariant: nothing here happens once a layout is
-//! formed.
+//! - it knows no formed layout, and no proposal that may still be formed;
+//! - `expect` members, itself included, are reachable, and their states show no layout;
+//! - every configured seed is one of them, so that competing proposals share a member;
+//! - its node has the smallest id that it has heard of, so that proposals rarely compete;
+//! - for a cluster of one node, the operator has asked for that. A wiped node could otherwise found
+//!   a second cluster.
+//!
+//! `advance` adds one proposal or vote to the state. The caller makes it durable before other nodes
+//! see it.
+//!
+//! Source: docs/design/layouts.md#formation.
+//!
+//! Invariant: nothing here happens once a layout is formed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -37,7 +42,7 @@ pub struct FormationConfig {
 
 /// Progress of forming the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum FormationStatus {
     /// A layout is formed.
     Formed,
     /// A cluster of one node must be requested explicitly.
@@ -61,7 +66,7 @@ pub enum Standing {
     Exhausted,
 }
 
-impl fmt::Display for Standing {
+impl fmt::Display for FormationStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Formed => f.write_str("the cluster is formed"),
@@ -104,7 +109,7 @@ impl Formation {
     }
 
     /// Continues under another incarnation of the store.
-    pub(super) const fn go_on_as(&mut self, store: Actor) {
+    pub(super) const fn set_incarnation(&mut self, store: Actor) {
         self.store = store;
     }
 
@@ -138,19 +143,23 @@ impl Formation {
     }
 
     /// Returns what forming the cluster waits for.
-    pub(super) fn standing(&self, state: &MetadataState, peers: &MetadataPeers) -> Standing {
+    pub(super) fn formation_status(
+        &self,
+        state: &MetadataState,
+        peers: &MetadataPeers,
+    ) -> FormationStatus {
         let founding = &state.founding;
         if founding.formed().is_some() {
-            return Standing::Formed;
+            return FormationStatus::Formed;
         }
         if let Some((&id, proposal)) =
             founding.proposals.iter().find(|&(&id, _)| !founding.is_dead(id))
         {
-            return Standing::AwaitingVotes(founding.missing_votes(id, proposal));
+            return FormationStatus::AwaitingVotes(founding.missing_votes(id, proposal));
         }
         match self.may_propose(state, peers) {
             Err(missing) => missing,
-            Ok(()) => Standing::Exhausted,
+            Ok(()) => FormationStatus::Exhausted,
         }
     }
 
@@ -164,24 +173,32 @@ impl Formation {
         others.chain([(self.node, self.role.clone(), self.store)])
     }
 
-    fn may_propose(&self, state: &MetadataState, peers: &MetadataPeers) -> Result<(), Standing> {
+    /// Checks the conditions for a proposal, and returns the first that is not met.
+    fn may_propose(
+        &self,
+        state: &MetadataState,
+        peers: &MetadataPeers,
+    ) -> Result<(), FormationStatus> {
         let config = &self.config;
         if config.expect <= 1 && config.seeds.is_empty() && !config.found_alone {
-            return Err(Standing::FoundingNotRequested);
+            return Err(FormationStatus::FoundingNotRequested);
         }
         let members: Vec<NodeId> = self.members(peers).map(|(node, _, _)| node).collect();
         if members.len() < config.expect {
-            return Err(Standing::AwaitingMembers { seen: members.len(), expect: config.expect });
+            return Err(FormationStatus::AwaitingMembers {
+                seen: members.len(),
+                expect: config.expect,
+            });
         }
         let is_missing =
             |seed: &&String| self.seeds.get(*seed).is_none_or(|node| !members.contains(node));
         let missing: Vec<String> = config.seeds.iter().filter(is_missing).cloned().collect();
         if !missing.is_empty() {
-            return Err(Standing::AwaitingSeeds(missing));
+            return Err(FormationStatus::AwaitingSeeds(missing));
         }
         let named = state.founding.proposals.values().flat_map(|p| p.layout.stores().keys());
         match peers.by_id.keys().chain(named).min() {
-            Some(&from) if from < self.node => Err(Standing::AwaitingProposal { from }),
+            Some(&from) if from < self.node => Err(FormationStatus::AwaitingProposal { from }),
             Some(_) | None => Ok(()),
         }
     }

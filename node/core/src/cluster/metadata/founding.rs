@@ -1,17 +1,21 @@
 //! Votes for a first layout: they decide, once, which nodes form the cluster.
 //!
-//! Shape: a proposal belongs to a round. A store votes at most once in a round, and never in a
-//! round earlier than its last vote. A proposal is *formed* when all its members have voted for it,
-//! under the incarnations that it names. It is *dead* when a member voted in the same or a later
-//! round without having voted for it, because that member never will. A store that voted continues
-//! in a later round only when everything it voted for is dead.
-//! Why rounds: if each store had a single vote, two competing proposals could split the votes and
-//! both stay unformed for ever.
-//! Why this is safe: two formed proposals would share a member, because both contain the common
-//! seed. If they had the same round, that member voted for one of them only. Otherwise it voted in
-//! the later round only after the earlier proposal was dead, and a dead proposal is never formed.
+//! A proposal is *formed* when all its members have voted for it. If each store had a single vote,
+//! two competing proposals could split the votes, and neither would ever be formed. So proposals
+//! belong to *rounds*:
+//!
+//! - A store votes at most once in a round, and never in an earlier round than before.
+//! - A proposal is *dead* when one of its members has voted in the same or a later round, but not
+//!   for it. That member never will.
+//! - A store votes again only when every proposal that it has voted for is dead.
+//!
+//! Why two proposals cannot both be formed: they would share a member, because both contain the
+//! common seed. In the same round, that member voted for only one. Otherwise it voted in the later
+//! round only after the earlier proposal was dead, and a dead proposal is never formed.
+//!
 //! Source: docs/design/layouts.md#formation.
-//! Invariants: join is a union; formed and dead exclude each other and never end.
+//!
+//! Invariants: the join is a union. A proposal that is formed or dead stays so, and is never both.
 
 use std::collections::BTreeMap;
 
@@ -63,6 +67,7 @@ impl Founding {
 
     /// Returns the proposal that formed the cluster.
     pub(super) fn formed(&self) -> Option<&Proposal> {
+        // No vote may be missing, unless a test lets a majority suffice.
         let may_miss = |proposal: &Proposal| match Rule::AllVote.is_broken() {
             true => (proposal.layout.members().len() - 1) / 2,
             false => 0,
@@ -85,17 +90,15 @@ impl Founding {
 
     /// Returns whether the proposal can never be formed. Returns false for an unknown proposal.
     pub(super) fn is_dead(&self, id: ProposalId) -> bool {
-        self.proposals.get(&id).is_some_and(|proposal| {
-            proposal
-                .layout
-                .stores()
-                .values()
-                .filter_map(|store| self.votes.get(&store.incarnation))
-                .any(|rounds| {
-                    rounds.range(proposal.round..).next().is_some()
-                        && rounds.get(&proposal.round) != Some(&id)
-                })
-        })
+        let Some(proposal) = self.proposals.get(&id) else { return false };
+        for store in proposal.layout.stores().values() {
+            let Some(rounds) = self.votes.get(&store.incarnation) else { continue };
+            let has_reached_round = rounds.range(proposal.round..).next().is_some();
+            if has_reached_round && rounds.get(&proposal.round) != Some(&id) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns the proposal for which the store of `node` must vote now, with its round. `None` if
@@ -130,8 +133,9 @@ impl Founding {
     }
 }
 
-/// Most attempts to form a cluster; bounds the state. A guess: each failed attempt needs a new pair
-/// of competitors, and competitors know each other afterwards.
+/// Most attempts to form a cluster. Guess: each failed attempt needs a new pair of competitors, and
+/// competitors know each other afterwards. With fewer, an unlucky cluster could never form; more
+/// would let the state grow larger.
 pub(super) const ROUNDS_MAX: u32 = 64;
 
 #[cfg(test)]

@@ -1,9 +1,13 @@
 //! The definitions of a keyspace's indexes, as an observed-remove set without tombstones.
 //!
-//! Shape: each change has a *stamp*, a Lamport time with its store. A definition that one side of a
-//! join has seen and lacks was dropped. Of concurrent definitions the oldest of each name counts,
-//! up to the limit. A creator that sees a conflict does not succeed, and of two creators at least
-//! one sees the other, because both wait for a majority.
+//! Each change has a *stamp*: a Lamport time, and the store that made it. A table remembers the
+//! last stamp that it has seen from each store. So a join can tell why one side lacks a definition:
+//! if that side has seen the stamp, the index was dropped; otherwise it is new.
+//!
+//! Concurrent creations can compete for a name, or exceed the limit together. The oldest ones count
+//! then. Each creator waits for a majority, so of two at least one sees the other, and does not
+//! report success while the conflict lasts.
+//!
 //! Sources: docs/design/layouts.md#cluster-metadata; Bieniusa et al., "An Optimized Conflict-free
 //! Replicated Set" (2012).
 
@@ -96,7 +100,9 @@ impl MetadataState {
 }
 
 impl KeyspaceTable {
-    /// Returns the part of a view that says which writes end with a read. It is empty if none does.
+    /// Returns the bytes that the indexes add to a view: the definitions under which each write
+    /// must end with a read (`cluster::index_repair`). A coordinator that lacks one is thus
+    /// refused.
     pub(super) fn index_fence(&self) -> Vec<u8> {
         let stamps = self
             .records
@@ -148,6 +154,8 @@ impl ClusterMetadata {
 
 impl IndexTable {
     pub(super) fn join(&mut self, other: &Self) {
+        // Take the definitions that this side has never seen, and drop those that the other side
+        // has seen and no longer has.
         let new: Vec<_> =
             other.definitions.iter().filter(|one| !self.has_seen(one.stamp)).cloned().collect();
         self.definitions
@@ -251,6 +259,9 @@ impl IndexCommand {
                 // A slice would keep the client's whole frame in memory.
                 let spec =
                     IndexSpec { collection: spec.collection.to_vec().into(), ..spec.clone() };
+
+                // Replicas may have different fields of a row, so an index over several needs
+                // repair from the start.
                 if spec.paths.len() > 1 {
                     table.stages.insert((time, self.store), IndexStage::Repairing);
                 }
@@ -303,6 +314,7 @@ impl IndexChange {
             (Ok(()), false) => Some(Err(bad(format!(
                 "the index `{name}` was dropped concurrently; create it again"
             )))),
+            // This definition is the one that counts, so the competitors will withdraw.
             (Err(_), true) if !is_over => None,
             (Err(conflict), _) => {
                 table.definitions.retain(|one| one.stamp != (self.time, *store));

@@ -62,7 +62,7 @@ pub enum MetadataInput {
         is_intact: bool,
     },
     /// The data directory is not an outdated copy: this store's own state is complete.
-    Proven,
+    Confirmed,
     /// This store knows these layouts durably, and refuses requests that do not know them.
     Fenced { layouts: Vec<LayoutId> },
     /// This store has pulled its partitions of a replication class under `to` from enough holders

@@ -1,17 +1,25 @@
-//! An operator's changes of node roles, credentials, indexes and the rate of repair, until a
-//! majority has stored them.
+//! An operator's commands about nodes, regions, access, indexes and quotas, until a majority has
+//! stored them.
 //!
-//! Shape: a change alters this node's state: it publishes or stages roles, or registers or revokes
-//! a credential. It then waits until a `majority` holds it durably.
-//! An operator can give one command to one node and then the opposite command to another. So a node
-//! first reads the states of a majority (*hears* them) before it changes roles; then the last
-//! command wins, whichever node got it.
-//! The verdict on a layout says that the change will happen, not that the rebalancing is over. The
-//! verdict on a credential waits for every node that can be reached, so that a new token is good
-//! everywhere at once, and a revoked one nowhere.
-//! Sources: docs/design/layouts.md#cluster-metadata; for reading from a majority before writing to
-//! one, Attiya, Bar-Noy, Dolev, "Sharing Memory Robustly in Message-Passing Systems" (1995).
-//! Invariants: every change gets exactly one verdict; a refused change has no effect.
+//! An operator may give a command to one node, and then the opposite command to another. The second
+//! node may not have heard of the first command yet, and the join could then pick either. So a
+//! command takes two steps, like a write to a quorum register:
+//!
+//! 1. *Read* the states of a majority. They include every command that was acknowledged before.
+//! 2. *Apply* the command to this node's state, with a higher revision than those, and wait until a
+//!    majority has stored it.
+//!
+//! A command that cannot contradict an earlier one, or cannot wait for a majority, skips the first
+//! step.
+//!
+//! The *verdict* on a layout says that the change will happen, not that the data has moved. All
+//! other verdicts also wait for every reachable node. So a new token works everywhere at once, and
+//! a revoked one nowhere.
+//!
+//! Sources: docs/design/layouts.md#cluster-metadata; Attiya, Bar-Noy and Dolev, "Sharing Memory
+//! Robustly in Message-Passing Systems" (1995).
+//!
+//! Invariants: every command gets exactly one verdict. A refused command has no effect.
 
 use std::collections::BTreeMap;
 
@@ -76,9 +84,10 @@ pub enum IntentCommand {
 }
 
 impl IntentCommand {
-    /// Returns whether the command may contradict an earlier one given to another node, so that a
-    /// majority must be heard first. `GiveUp` cannot wait for that: the majority may be lost.
-    const fn follows_others(&self) -> bool {
+    /// Returns whether the command may contradict an earlier one given to another node, so that the
+    /// states of a majority must be read first. `GiveUp` cannot wait for that: the majority may be
+    /// lost.
+    const fn needs_majority_read(&self) -> bool {
         matches!(
             self,
             Self::Set { .. }
@@ -117,9 +126,9 @@ struct PendingIntent {
 #[derive(Clone, Debug)]
 enum IntentStage {
     /// Waits for the states of a majority, requested in this round or later.
-    Hear { round: u64, command: IntentCommand },
+    ReadMajority { round: u64, command: IntentCommand },
     /// Waits until a majority holds the change durably.
-    Store(Sought),
+    Store(ExpectedChange),
 }
 
 impl PendingIntent {
@@ -136,26 +145,29 @@ impl PendingIntent {
 
         let verdict = self.wait.verdict(now, state);
         match &self.step {
-            IntentStage::Hear { command, .. }
-                if verdict == Some(Ok(())) || !command.follows_others() =>
+            IntentStage::ReadMajority { command, .. }
+                if verdict == Some(Ok(())) || !command.needs_majority_read() =>
             {
-                let sought = match apply(command.clone(), state, peers) {
-                    Ok(sought) => sought,
+                let expected = match apply(command.clone(), state, peers) {
+                    Ok(expected) => expected,
                     Err(error) => return Some(Err(error)),
                 };
-                self.wait.for_all_until = sought.is_for_all().then_some(self.wait.deadline);
+                self.wait.for_all_until = expected.is_for_all().then_some(self.wait.deadline);
                 self.wait.stores.clear();
-                self.step = IntentStage::Store(sought);
+                self.step = IntentStage::Store(expected);
                 // Send the state to every peer again: peers that already have the change must
                 // confirm it, too.
                 peers.all_differ();
                 None
             }
-            IntentStage::Hear { .. } => verdict.map(|_| Err(self.wait.unavailable(state))),
-            // Lost stores are given up when no majority may be left. The next ones to give up would
-            // prevent it.
-            IntentStage::Store(Sought::GivenUp(_)) if !self.wait.stores.is_empty() => Some(Ok(())),
-            IntentStage::Store(Sought::Index(change)) if verdict == Some(Ok(())) => {
+            // The deadline has passed before anything was changed.
+            IntentStage::ReadMajority { .. } => verdict.map(|_| Err(self.wait.unavailable(state))),
+            // An operator gives up lost stores one by one, and the remaining lost ones may prevent
+            // any majority. So one durable copy of this command is enough.
+            IntentStage::Store(ExpectedChange::GivenUp(_)) if !self.wait.stores.is_empty() => {
+                Some(Ok(()))
+            }
+            IntentStage::Store(ExpectedChange::Index(change)) if verdict == Some(Ok(())) => {
                 change.verdict(&mut state.keyspaces, now >= self.wait.deadline)
             }
             IntentStage::Store(_) => verdict,
@@ -165,7 +177,7 @@ impl PendingIntent {
 
 /// What a state must contain so that the change counts as stored.
 #[derive(Clone, Debug)]
-enum Sought {
+enum ExpectedChange {
     /// These roles and areas, at this revision or a later one.
     Roles {
         revisions: BTreeMap<NodeId, u32>,
@@ -191,51 +203,53 @@ enum Sought {
     Quota(KeyspaceId, QuotaStamp),
 }
 
-impl Sought {
+impl ExpectedChange {
     /// Returns whether all reachable nodes must have the change: a client may send its next request
     /// to any node, or these nodes may be all that are left.
     const fn is_for_all(&self) -> bool {
         !matches!(self, Self::Roles { .. })
     }
 
+    /// Returns whether `state` contains this change, or a later one that replaces it.
     fn is_in(&self, state: &MetadataState) -> bool {
-        let (revisions, areas, staged) = match self {
-            Self::Roles { revisions, areas, staged } => (revisions, areas, *staged),
-            Self::Limits(name, revision) => {
-                return state.credentials.limits_of(name).0 >= *revision;
-            }
-            Self::Revocation(id) => return state.credentials.revoked.contains(id),
-            Self::GivenUp(stores) => {
-                return stores.iter().all(|store| state.given_up.contains(store));
-            }
-            Self::Accepted(stores) => {
-                return stores.iter().all(|store| state.losses.accepted.contains(store));
-            }
-            Self::Quota(keyspace, stamp) => return state.has_quota_change(*keyspace, *stamp),
-            Self::Index(change) => return change.is_in(&state.keyspaces),
-            Self::RepairRate(revision) => {
-                return register::revision(&state.repair_rate) >= *revision;
-            }
-            Self::LastBackup(revision) => {
-                return register::revision(&state.last_backup) >= *revision;
-            }
-            Self::Policy(revision) => return register::revision(&state.policy) >= *revision,
+        match self {
+            Self::Roles { revisions, areas, staged } => has_roles(state, revisions, areas, *staged),
             Self::Credential(id) => {
-                return state.credentials().contains_key(id)
-                    || state.credentials.revoked.contains(id);
+                state.credentials().contains_key(id) || state.credentials.revoked.contains(id)
             }
-        };
-        let target = state.target();
-        let revision = |node: &NodeId| {
-            let published = target.as_ref().and_then(|target| target.intent().nodes.get(node));
-            let staged = state.staged().get(node).filter(|_| staged);
-            published.map(|role| role.revision).max(staged.map(|role| role.revision))
-        };
-        revisions.iter().all(|(node, wanted)| revision(node).is_some_and(|known| known >= *wanted))
-            && areas.iter().all(|(number, wanted)| {
-                target.as_ref().and_then(|target| target.intent().areas.get(number)) >= Some(wanted)
-            })
+            Self::Revocation(id) => state.credentials.revoked.contains(id),
+            Self::Limits(name, revision) => state.credentials.limits_of(name).0 >= *revision,
+            Self::GivenUp(stores) => stores.iter().all(|store| state.given_up.contains(store)),
+            Self::Accepted(stores) => {
+                stores.iter().all(|store| state.losses.accepted.contains(store))
+            }
+            Self::RepairRate(revision) => register::revision(&state.repair_rate) >= *revision,
+            Self::LastBackup(revision) => register::revision(&state.last_backup) >= *revision,
+            Self::Policy(revision) => register::revision(&state.policy) >= *revision,
+            Self::Index(change) => change.is_in(&state.keyspaces),
+            Self::Quota(keyspace, stamp) => state.has_quota_change(*keyspace, *stamp),
+        }
     }
+}
+
+/// Returns whether the target layout has these roles and areas, or later revisions of them. With
+/// `staged`, a role that waits for a commit counts, too.
+fn has_roles(
+    state: &MetadataState,
+    revisions: &BTreeMap<NodeId, u32>,
+    areas: &BTreeMap<u8, AreaRecord>,
+    staged: bool,
+) -> bool {
+    let target = state.target();
+    let revision = |node: &NodeId| {
+        let published = target.as_ref().and_then(|target| target.intent().nodes.get(node));
+        let staged = state.staged().get(node).filter(|_| staged);
+        published.map(|role| role.revision).max(staged.map(|role| role.revision))
+    };
+    revisions.iter().all(|(node, wanted)| revision(node).is_some_and(|known| known >= *wanted))
+        && areas.iter().all(|(number, wanted)| {
+            target.as_ref().and_then(|target| target.intent().areas.get(number)) >= Some(wanted)
+        })
 }
 
 /// Changes begun by this node that have no verdict yet.
@@ -261,7 +275,7 @@ impl Intents {
             });
         }
         self.round += 1;
-        let step = IntentStage::Hear { round: self.round, command };
+        let step = IntentStage::ReadMajority { round: self.round, command };
         self.pending.push(PendingIntent {
             request,
             step,
@@ -277,14 +291,16 @@ impl Intents {
     }
 
     /// Returns whether a change still waits for such responses.
-    pub(super) fn is_hearing(&self) -> bool {
-        self.pending.iter().any(|pending| matches!(pending.step, IntentStage::Hear { .. }))
+    pub(super) fn is_reading_majority(&self) -> bool {
+        self.pending.iter().any(|pending| matches!(pending.step, IntentStage::ReadMajority { .. }))
     }
 
     /// Notes that the state of `node`, requested in round `requested_in`, was joined.
     pub(super) fn heard(&mut self, node: NodeId, store: Actor, requested_in: u64) {
         for pending in &mut self.pending {
-            if matches!(pending.step, IntentStage::Hear { round, .. } if round <= requested_in) {
+            if let IntentStage::ReadMajority { round, .. } = pending.step
+                && round <= requested_in
+            {
                 pending.wait.stores.insert(node, store);
             }
         }
@@ -293,7 +309,7 @@ impl Intents {
     /// Notes that `node`, under this incarnation, holds `state` durably.
     pub(super) fn stored(&mut self, node: NodeId, store: Actor, state: &MetadataState) {
         for pending in &mut self.pending {
-            if matches!(&pending.step, IntentStage::Store(sought) if sought.is_in(state)) {
+            if matches!(&pending.step, IntentStage::Store(expected) if expected.is_in(state)) {
                 pending.wait.stores.insert(node, store);
             }
         }
@@ -310,18 +326,18 @@ impl Intents {
     ) -> bool {
         let mut has_changed = false;
         self.pending.retain_mut(|pending| {
-            let was_hearing = matches!(pending.step, IntentStage::Hear { .. });
+            let was_reading = matches!(pending.step, IntentStage::ReadMajority { .. });
             let verdict = pending.advance(now, state, peers);
-            has_changed |= was_hearing && matches!(pending.step, IntentStage::Store(_));
+            has_changed |= was_reading && matches!(pending.step, IntentStage::Store(_));
             // A creation that fails is withdrawn.
             has_changed |= matches!(
                 (&pending.step, &verdict),
-                (IntentStage::Store(Sought::Index(_)), Some(Err(_)))
+                (IntentStage::Store(ExpectedChange::Index(_)), Some(Err(_)))
             );
-            verdict.is_none_or(|verdict| {
-                verdicts.push((pending.request, verdict));
-                false
-            })
+
+            let Some(verdict) = verdict else { return true };
+            verdicts.push((pending.request, verdict));
+            false
         });
         has_changed
     }
@@ -349,33 +365,35 @@ fn apply(
     command: IntentCommand,
     state: &mut MetadataState,
     peers: &MetadataPeers,
-) -> Result<Sought, RequestError> {
+) -> Result<ExpectedChange, RequestError> {
     match command {
         IntentCommand::SetLimits(name, change) => state
             .credentials
             .set_limits(&name, change)
-            .map(|revision| Sought::Limits(name, revision)),
-        IntentCommand::SetPolicy(json) => state.set_policy(&json).map(Sought::Policy),
+            .map(|revision| ExpectedChange::Limits(name, revision)),
+        IntentCommand::SetPolicy(json) => state.set_policy(&json).map(ExpectedChange::Policy),
         IntentCommand::Register(credential) => {
-            Ok(Sought::Credential(state.credentials.add(credential)?))
+            Ok(ExpectedChange::Credential(state.credentials.add(credential)?))
         }
-        IntentCommand::Index(command) => command.apply(&mut state.keyspaces).map(Sought::Index),
+        IntentCommand::Index(command) => {
+            command.apply(&mut state.keyspaces).map(ExpectedChange::Index)
+        }
         IntentCommand::SetQuota { scope, bytes, store } => state
             .set_quota(scope, bytes, store)
-            .map(|(keyspace, stamp)| Sought::Quota(keyspace, stamp)),
+            .map(|(keyspace, stamp)| ExpectedChange::Quota(keyspace, stamp)),
         IntentCommand::Revoke(id) => {
             state.credentials.revoke(id)?;
-            Ok(Sought::Revocation(id))
+            Ok(ExpectedChange::Revocation(id))
         }
         IntentCommand::RecordBackup(began_at) => {
             let revision = register::overwrite(&mut state.last_backup, began_at);
-            Ok(Sought::LastBackup(revision))
+            Ok(ExpectedChange::LastBackup(revision))
         }
         IntentCommand::SetRepairRate(rate) => {
             check_rate(rate.bytes_per_s, BYTES_PER_S_MIN, "bytes")?;
             check_rate(rate.objects_per_s, 1, "objects")?;
             let revision = register::overwrite(&mut state.repair_rate, rate);
-            Ok(Sought::RepairRate(revision))
+            Ok(ExpectedChange::RepairRate(revision))
         }
         IntentCommand::Set { node, change, staged } => {
             if change.leaving == Some(true) {
@@ -406,7 +424,7 @@ fn apply(
         }
         IntentCommand::AcceptLoss(stores) => {
             state.losses.accepted.extend(&stores);
-            Ok(Sought::Accepted(stores))
+            Ok(ExpectedChange::Accepted(stores))
         }
         IntentCommand::GiveUp { nodes } => {
             let gone: Vec<Actor> =
@@ -418,12 +436,13 @@ fn apply(
             for store in &gone {
                 state.given_up.insert(*store);
             }
-            Ok(Sought::GivenUp(gone))
+            Ok(ExpectedChange::GivenUp(gone))
         }
     }
 }
 
-fn give_up_region(region: &str, state: &mut MetadataState) -> Result<Sought, RequestError> {
+/// Removes a region whose stores are lost, so that nothing waits for them any more.
+fn give_up_region(region: &str, state: &mut MetadataState) -> Result<ExpectedChange, RequestError> {
     let change = state.region_removal(region)?;
     let gone: Vec<Actor> =
         change.nodes.keys().filter_map(|node| state.incarnation(*node)).collect();
@@ -434,7 +453,7 @@ fn give_up_region(region: &str, state: &mut MetadataState) -> Result<Sought, Req
     for store in &gone {
         state.given_up.insert(*store);
     }
-    Ok(Sought::GivenUp(gone))
+    Ok(ExpectedChange::GivenUp(gone))
 }
 
 /// Publishes a layout without these nodes, and releases them from tombstone GC.
@@ -443,7 +462,7 @@ fn remove(
     when: When,
     state: &mut MetadataState,
     peers: &MetadataPeers,
-) -> Result<Sought, RequestError> {
+) -> Result<ExpectedChange, RequestError> {
     let mut roles = BTreeMap::new();
     for &node in nodes {
         roles.insert(
@@ -456,15 +475,19 @@ fn remove(
             )?,
         );
     }
-    let sought = assign(Intent::of(roles.clone()), when, state)?;
+    let expected = assign(Intent::of(roles.clone()), when, state)?;
     for (node, role) in roles {
         state.stability.release(node, role.revision);
     }
-    Ok(sought)
+    Ok(expected)
 }
 
 /// Stages roles, or publishes roles and areas.
-fn assign(change: Intent, when: When, state: &mut MetadataState) -> Result<Sought, RequestError> {
+fn assign(
+    change: Intent,
+    when: When,
+    state: &mut MetadataState,
+) -> Result<ExpectedChange, RequestError> {
     let staged = when == When::AtCommit;
     let meant = state.target().map(|target| target.intent().join(&change));
     if !staged && meant.is_none_or(|meant| meant.holders().is_empty()) {
@@ -474,8 +497,8 @@ fn assign(change: Intent, when: When, state: &mut MetadataState) -> Result<Sough
         state.check_areas_keep_members(&change)?;
     }
     let revisions = change.nodes.iter().map(|(&node, role)| (node, role.revision)).collect();
-    let sought = Sought::Roles { revisions, areas: change.areas.clone(), staged };
-    if sought.is_in(state) {
+    let expected = ExpectedChange::Roles { revisions, areas: change.areas.clone(), staged };
+    if expected.is_in(state) {
         // The state already has these roles, but a majority must still confirm them.
     } else if staged {
         for (node, role) in change.nodes {
@@ -488,7 +511,7 @@ fn assign(change: Intent, when: When, state: &mut MetadataState) -> Result<Sough
             "too many layout changes are in progress; wait until one has finished",
         ));
     }
-    Ok(sought)
+    Ok(expected)
 }
 
 /// Computes the new role of a node.
@@ -506,6 +529,9 @@ fn changed(
     }
 
     let target = state.target().ok_or_else(|| refused("there is no layout"))?;
+
+    // Start from the staged role, or else the published one. A node that is not a member yet has
+    // the role of its own settings.
     let published = target.intent().nodes.get(&node);
     let staged = state.staged().get(&node);
     let known = staged.or(published);
@@ -526,6 +552,8 @@ fn changed(
         revision: role.revision,
         region: role.region.clone(),
     };
+
+    // A command that changes nothing keeps the revision, so that it causes no new layout.
     if known.is_some_and(|known| known.means(&changed)) {
         return Ok(changed);
     }
@@ -542,7 +570,8 @@ fn changed(
     Ok(changed)
 }
 
-/// Refuses a decommission while another node is catching up.
+/// Refuses to let a node leave while another one is catching up. The two may have the last copies
+/// of some data.
 fn may_leave(node: NodeId, state: &MetadataState) -> Result<(), RequestError> {
     let is_waited_for = |other: &NodeId| *other != node && !state.is_given_up(*other);
     match state.replaced().keys().find(|other| is_waited_for(other)) {

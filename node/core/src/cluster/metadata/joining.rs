@@ -1,7 +1,7 @@
 //! Acceptance of new members: nodes of the cluster that the target layout does not list.
 //!
 //! Shape: the reachable member with the smallest id accepts new nodes. With `JoinMode::Auto` it
-//! collects them for `GATHER` and publishes one layout; with `Manual` it stages them, and an
+//! collects them for `COLLECT_FOR` and publishes one layout; with `Manual` it stages them, and an
 //! operator commits. A node that is leaving or has left is not new. Members that publish at the
 //! same time do no harm: layouts join.
 //! Source: docs/design/layouts.md#publishing-a-layout.
@@ -59,10 +59,10 @@ impl Joining {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.since.map(|since| since + GATHER)
+        self.since.map(|since| since + COLLECT_FOR)
     }
 
-    /// Stages new nodes, or publishes them after `GATHER`. Returns whether `state` changed.
+    /// Stages new nodes, or publishes them after `COLLECT_FOR`. Returns whether `state` changed.
     pub(super) fn advance(
         &mut self,
         now: Instant,
@@ -75,14 +75,16 @@ impl Joining {
             return false;
         }
         if self.mode == JoinMode::Manual {
-            return changes
-                .into_iter()
-                .fold(false, |changed, (node, role)| state.stage(node, role) | changed);
+            let mut has_changed = false;
+            for (node, role) in changes {
+                has_changed |= state.stage(node, role);
+            }
+            return has_changed;
         }
-        if now < *self.since.get_or_insert(now) + GATHER {
+        if now < *self.since.get_or_insert(now) + COLLECT_FOR {
             return false;
         }
-        // If too many layouts are active now, the next attempt follows after another `GATHER`.
+        // If too many layouts are active now, the next attempt follows after another `COLLECT_FOR`.
         self.since = Some(now);
         state.may_publish() && state.publish(&Intent::of(changes), |_| false)
     }
@@ -104,10 +106,13 @@ impl Joining {
         let is_up = |node: &NodeId| {
             *node == self.node || peers.by_id.get(node).is_some_and(|peer| peer.is_up)
         };
+
+        // Only the reachable member with the smallest id accepts new nodes.
         if target.members().iter().find(|node| is_up(node)) != Some(&self.node) {
             return BTreeMap::new();
         }
         let change = |(node, role): (NodeId, &NodeRole)| {
+            // A layout names the store of each member, so the node must have announced its store.
             state.incarnation(node)?;
             // The role of a listed node is an operator's decision; the node's own configuration
             // does not change it.
@@ -120,4 +125,4 @@ impl Joining {
 }
 
 /// Time to collect new nodes, so that nodes started together need only one rebalancing.
-const GATHER: Duration = Duration::from_secs(2);
+const COLLECT_FOR: Duration = Duration::from_secs(2);

@@ -1,15 +1,19 @@
 //! Keyspaces as replicated records.
 //!
-//! Shape: id -> record, and the ranges of dropped ids. A record is first *proposed* and not visible
-//! to clients. Only its creator can *establish* it, once a majority holds it and no competitor of
-//! the same name is known. So at most one of two concurrent creations ever becomes visible, and no
-//! client writes into a keyspace that is withdrawn later. A drop is permanent and removes the
-//! record. Settings that can change are registers; their marker (hlc, store incarnation) is unique.
-//! An id begins with the day of its proposal. Before the horizon, all ids without a record count as
-//! dropped.
+//! The table maps ids to records, and has the ranges of dropped ids. A record is first *proposed*,
+//! and invisible to clients. Only its creator can *establish* it (see `changes`). So no client
+//! writes into a keyspace that is withdrawn later. Settings that can change are last-writer-wins
+//! registers.
+//!
+//! A drop is permanent, so that a node with an old disk cannot bring a keyspace back. To keep the
+//! dropped ids small, a process gives out consecutive ids, and each id begins with the day of its
+//! proposal. When tombstone GC has finished with a day, all unused ids of that day count as
+//! dropped, which merges the ranges.
+//!
 //! Source: docs/design/layouts.md#cluster-metadata.
-//! Invariants: no id is in both maps; settings that are fixed at creation are the same in every
-//! record of an id (a process counts its ids up from a random one).
+//!
+//! Invariants: no id has a record and is dropped. The settings that are fixed at creation are the
+//! same in every copy of a record, because no two creations get the same id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,16 +1,24 @@
-//! Layouts in the cluster metadata: which are active, which one is the target, and the progress of
-//! rebalancing between them.
+//! Layouts in the cluster metadata: which are active, which one is the target, and how far the data
+//! has moved.
 //!
-//! Shape: the first layout is formed by votes. Any node that needs a change publishes a later
-//! layout, and any node that sees that no data depends on a layout retires it. A layout is *active*
-//! if it is known and not retired. If several are active and none contains all others, every node
-//! publishes their join, so there is a single *target*.
-//! Evidence of progress: `Fenced` says that a store knows a layout durably, and so refuses requests
-//! that do not. `Synced` says that a store holds everything acknowledged under an older layout.
+//! The first layout is formed by votes. After that, any node may *publish* a new layout, and any
+//! node may *retire* an old one on which no data depends any more. A layout is *active* in between.
+//! Two layouts that were published at the same time have a join that contains both changes, and
+//! every node that sees them publishes it. So there is always a single newest layout, the *target*.
+//!
+//! Stores record their progress as *evidence*. `Fenced` says that a store knows a layout durably,
+//! and so refuses requests that do not. `Synced` says that a store has pulled everything that was
+//! acknowledged under an older layout.
+//!
+//! A node that has lost its disk returns with a *replacement store*, which has forgotten the
+//! changes of the metadata that it helped to acknowledge. It counts towards majorities again when
+//! it has *rejoined*: when it has exchanged states with so many members that one of them has each
+//! change.
+//!
 //! Source: docs/design/layouts.md#publishing-a-layout.
-//! Invariants: evidence travels in a state that holds everything its author knew at that time. So a
-//! node that counts a store's evidence also knows every replacement that this store knew of. Only
-//! the ids of retired layouts are kept.
+//!
+//! Invariants: evidence travels with the whole state of its author. So a node that counts it also
+//! knows every replaced store that the author knew of. Of retired layouts only the ids are kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,6 +63,9 @@ impl MetadataState {
         let first = Some(first).filter(|first| !self.retired.contains(&first.id()));
         let mut active: Vec<Layout> =
             first.into_iter().chain(self.layouts.values()).cloned().collect();
+
+        // The target contains the changes of all others. The rest are sorted by id, so that all
+        // nodes have the same order.
         let is_above_all = |layout: &Layout| active.iter().all(|other| other.is_within(layout));
         if let Some(target) = active.iter().position(is_above_all) {
             active.swap(0, target);
@@ -65,7 +76,8 @@ impl MetadataState {
         active
     }
 
-    /// Returns the join of all active layouts. If no active layout equals it, `unite` will publish
+    /// Returns the join of all active layouts. If no active layout equals it, `publish_target` will
+    /// publish
     /// it.
     #[must_use]
     pub fn target(&self) -> Option<Layout> {
@@ -75,7 +87,7 @@ impl MetadataState {
     }
 
     /// Publishes the target if it is not an active layout yet. Returns whether it did.
-    pub(super) fn unite(&mut self) -> bool {
+    pub(super) fn publish_target(&mut self) -> bool {
         self.target().is_some_and(|target| self.insert(target))
     }
 
@@ -217,11 +229,13 @@ impl MetadataState {
         replaced
     }
 
-    /// Returns, for the active layout that lacks most, how many members' stores are in `stores` and
-    /// count, and how many are needed for a majority.
+    /// Counts the `stores` that count towards a majority, and returns that count and the count that
+    /// is needed. With several active layouts, it is the pair of the layout that lacks most.
     pub(super) fn majority(&self, stores: &BTreeMap<NodeId, Actor>) -> (usize, usize) {
         let counted = |layout: &Layout| {
             let counts = |&(&node, &store): &(&NodeId, &Actor)| self.counts(layout, node, store);
+
+            // Stores that an operator has declared lost are not waited for.
             let there = layout.members().iter().filter(|node| !self.is_given_up(**node)).count();
             (stores.iter().filter(counts).count(), layout.majority().min(there))
         };
@@ -251,11 +265,11 @@ impl MetadataState {
             || self.active().iter().any(|l| names(&l))
     }
 
-    /// Returns whether a replacement store may learn from this node what its predecessor was told.
+    /// Returns whether a replacement store may rely on `node` to tell it what it has forgotten.
     ///
-    /// A node with a replacement store must first rejoin, unless so many stores were replaced or
-    /// given up that none could.
-    pub(super) fn may_teach(&self, node: NodeId) -> bool {
+    /// A node that was replaced itself must first rejoin. The exception is when so many stores were
+    /// replaced or given up that none could ever rejoin.
+    pub(super) fn may_inform_replacement(&self, node: NodeId) -> bool {
         let replaced = self.replaced();
         let knows = |member: &NodeId| {
             !replaced.contains_key(member)
@@ -263,16 +277,17 @@ impl MetadataState {
         };
         let is_short = |layout: &Layout| {
             let members = layout.members();
-            let teachers =
+            let informants =
                 members.iter().filter(|member| knows(member) && !self.is_given_up(**member));
-            teachers.count() < members.len() - layout.majority() + 1
+            informants.count() < members.len() - layout.majority() + 1
         };
         knows(&node) || self.active().iter().any(is_short)
     }
 
-    /// Lets the newest store of `node` rejoin once it has met enough members. Each majority that
-    /// stored a change together with its predecessor shares a member with them, and that member has
-    /// told the store of the change. Returns whether it rejoined.
+    /// Lets a replacement store rejoin once it has met enough members. Returns whether it did.
+    ///
+    /// Enough are `members - majority + 1` others. Each majority that stored a change together with
+    /// the lost store includes one of them.
     pub(super) fn rejoin(
         &mut self,
         node: NodeId,
@@ -281,8 +296,9 @@ impl MetadataState {
     ) -> bool {
         let newest = self.store_generation(node).filter(|newest| newest.incarnation == store);
         let Some(newest) = newest.filter(|_| !self.rejoined.contains(&store)) else { return false };
-        let mut others = self.active();
-        others.retain(|layout| layout.lists(node) && !layout.names(node, newest.mark()));
+        // Only the layouts that name an earlier store of the node matter.
+        let mut layouts = self.active();
+        layouts.retain(|layout| layout.lists(node) && !layout.names(node, newest.mark()));
         let has_met = |layout: &Layout| {
             let members = layout.members().len();
             let others = layout
@@ -292,13 +308,14 @@ impl MetadataState {
             let needed = (members - layout.majority() + 1).min(others.count());
             met.clone().filter(|peer| layout.lists(*peer)).count() >= needed
         };
-        let may = !others.is_empty() && others.iter().all(has_met);
+        let may = !layouts.is_empty() && layouts.iter().all(has_met);
         if may {
             self.rejoined.insert(store);
         }
         may
     }
 
+    /// Adds a layout, unless it is known or retired. Returns whether it was new.
     fn insert(&mut self, layout: Layout) -> bool {
         let id = layout.id();
         let is_new = self.formed().is_some_and(|first| first.id() != id)

@@ -1,8 +1,7 @@
 //! The wait until a majority of each active layout has completed one step of a metadata change.
 //!
 //! Shape: a member counts under its newest incarnation. A store that replaced another one counts
-//! only after it has rejoined (see `state`), because its predecessor may have been told of a
-//! competing change.
+//! only after it has rejoined (see `layouts`), because it may have forgotten a competing change.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,16 @@
 //! The cluster metadata as a set of encoded parts, and the differences between two such sets.
 //!
-//! Shape: a part is named by its hash, so a changed part is one removal and one addition. The
-//! *schema* and the *progress* are two sections with a fingerprint each. Versions of a section
-//! share the buckets in which they agree. Nothing here knows what a part means; `encoding` does.
+//! A *part* is a small piece of the state, such as one keyspace. It is named by its hash, so a
+//! changed part is one removal and one addition. The parts form two sections, each with a
+//! fingerprint. The *schema* (keyspaces, credentials, the policy) is large and changes rarely. The
+//! *progress* (layouts, evidence, tombstone GC) is small and changes often.
+//!
+//! A node keeps hundreds of versions. They are cheap, because a section is divided into buckets,
+//! and versions share the buckets in which they agree. Nothing here knows what a part means;
+//! `encoding` does.
+//!
 //! Source: docs/formats/metadata.md.
+//!
 //! Invariant: a difference gives exactly the state of its author, or is not applied.
 
 use std::collections::BTreeMap;
@@ -117,6 +124,9 @@ impl PartSet {
         for part in parts {
             next.insert(part);
         }
+
+        // Applying the difference to this set, instead of returning `next`, keeps equal buckets
+        // shared.
         self.patched(&next.since(self))
     }
 
@@ -197,6 +207,8 @@ impl SectionDiff {
     ) -> Result<Option<PartSet>, StateError> {
         let find =
             |fingerprint: u64| known.clone().find(|set| set.fingerprint == fingerprint).cloned();
+
+        // If the result is known already, the base is not needed.
         if let Some(same) = find(self.to) {
             return Ok(Some(same));
         }

@@ -286,7 +286,7 @@ impl World {
     fn prove(&mut self, node: usize) {
         let when = Instant(self.now.0 + self.below(400_000));
         let boot = self.machines[node].boot;
-        self.at(when, SimEvent::Input { to: node, boot, input: MetadataInput::Proven });
+        self.at(when, SimEvent::Input { to: node, boot, input: MetadataInput::Confirmed });
     }
 
     fn perform(&mut self, node: usize, effect: MetadataEffect) {
@@ -371,6 +371,9 @@ impl World {
 fn formed_world(seed: u64, nodes_count: usize) -> World {
     let mut world = World::new(seed, Setup { nodes_count, expect: nodes_count, seed_node: 0 });
     world.run_for(SETTLE);
-    assert!((0..nodes_count).all(|node| world.metadata(node).standing() == Standing::Formed));
+    assert!(
+        (0..nodes_count)
+            .all(|node| world.metadata(node).formation_status() == FormationStatus::Formed)
+    );
     world
 }

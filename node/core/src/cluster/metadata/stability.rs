@@ -1,7 +1,12 @@
-//! The part of the cluster metadata that says what may be purged: the day, the horizon, and the
-//! progress of each member.
+//! The part of the cluster metadata that says which tombstones may be purged.
 //!
-//! Shape: every field is merged by taking the greater value. The module `gc` decides what to write.
+//! Tombstone GC counts in *days*. Each member first *closes* a day: it has no writes of that day
+//! left to deliver. It then *settles* the day: it has compared its partitions with all other
+//! holders. The latest day that all members have settled is the *horizon*, up to which tombstones
+//! may be purged.
+//!
+//! The module `gc` decides what to record here. Every field is merged by taking the greater value.
+//!
 //! Source: docs/design/tombstone-gc.md.
 
 use std::collections::BTreeMap;

@@ -268,10 +268,10 @@ impl MetadataState {
         &self.losses
     }
 
-    /// Joins this node's news of tombstone GC. Returns whether anything changed.
+    /// Joins this node's progress in tombstone GC. Returns whether anything changed.
     pub(super) fn note_stability(&mut self, news: &Stability) -> bool {
-        // Each member's progress came with all keyspaces that it knew. The ids of today stay free
-        // in any case.
+        // A node that moves the horizon has heard from every member, and so knows all keyspaces of
+        // earlier days. The other ids of those days can never be used.
         if news.horizon.day > self.stability.horizon.day {
             self.keyspaces.close_gaps_before(news.horizon.day.min(self.stability.today));
         }

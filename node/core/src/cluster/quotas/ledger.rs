@@ -1,10 +1,12 @@
-//! The use of the subtrees that a node tracks, and which of them must be measured next.
+//! The known use of each subtree, and which subtrees must be measured next.
 //!
-//! Shape: a subtree is *active* for a while after a write, a refusal or a change of its size. An
-//! active one is *urgent* if it is full, or its writes are large compared with the room that is
-//! left.
-//! Invariant: the ledger is a bounded cache. A subtree that is missing admits writes, and these get
-//! it measured.
+//! A pattern can cover millions of subtrees, and a round measures only a few. So they are ranked. A
+//! subtree is *active* for a while after a write, a refusal or a change of its size. An active one
+//! is *urgent* if its recent writes are large compared with the room that is left, or if it has a
+//! quota of its own.
+//!
+//! Invariant: the ledger is a bounded cache. A subtree that is not in it admits writes, and these
+//! get it measured.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,15 +41,24 @@ struct SubtreeUse {
     active_until: Instant,
     /// The bytes of recent writes at this node. Each measurement halves them.
     written: u64,
-    /// An earlier measurement plus the rows that this node has admitted since, and until when that
-    /// counts. It stands in for the memtables.
-    estimate: (u64, Instant),
+    estimate: Estimate,
+}
+
+/// The use of a subtree including writes that no measurement has seen yet, because they are still
+/// in memtables.
+#[derive(Debug, Default)]
+struct Estimate {
+    /// An earlier measurement, plus the rows that this node has admitted since.
+    bytes: u64,
+    /// After this time, measurements include those rows.
+    valid_until: Instant,
 }
 
 impl UsageLedger {
     /// Notes a write of `bytes`, and returns the use before it.
     pub(super) fn attempt(&mut self, now: Instant, limit: &SubtreeLimit, bytes: u64) -> u64 {
-        // Sampling by bytes also finds a subtree that grows too slowly to stay in the ledger.
+        // A subtree that grows slowly may leave the ledger before it is ever measured. So now and
+        // then a write is picked, in proportion to its size, and its subtree is made urgent.
         self.unsampled += bytes as f64 / limit.bytes.max(1) as f64;
         let is_sampled = self.unsampled * URGENT_PART as f64 >= 1.0;
         if is_sampled {
@@ -58,20 +69,24 @@ impl UsageLedger {
         entry.active_until = now + ACTIVE_FOR;
         entry.written =
             (entry.written + bytes).max(if is_sampled { limit.bytes / URGENT_PART } else { 0 });
-        entry.measured.unwrap_or(0).max(if now < entry.estimate.1 { entry.estimate.0 } else { 0 })
+
+        let estimated = if now < entry.estimate.valid_until { entry.estimate.bytes } else { 0 };
+        entry.measured.unwrap_or(0).max(estimated)
     }
 
     /// Adds the growth by an admitted write to the estimates.
     pub(super) fn grow(&mut self, now: Instant, limits: &[SubtreeLimit], bytes: i64) {
         for limit in limits {
             let Some(entry) = self.entries.get_mut(&limit.subtree) else { continue };
-            if entry.estimate.1 <= now {
-                entry.estimate = (entry.measured.unwrap_or(0), now + ACTIVE_FOR);
+            if entry.estimate.valid_until <= now {
+                entry.estimate =
+                    Estimate { bytes: entry.measured.unwrap_or(0), valid_until: now + ACTIVE_FOR };
             }
-            entry.estimate.0 = entry.estimate.0.saturating_add_signed(bytes);
+            entry.estimate.bytes = entry.estimate.bytes.saturating_add_signed(bytes);
         }
     }
 
+    /// Adds subtrees to the ledger, so that they are measured.
     pub(super) fn track(&mut self, now: Instant, limits: &[SubtreeLimit]) {
         for limit in limits {
             let is_single = matches!(limit.target, QuotaTarget::One(_));
@@ -79,12 +94,14 @@ impl UsageLedger {
         }
     }
 
+    /// Takes the result of a measurement.
     pub(super) fn measured(&mut self, now: Instant, limit: &SubtreeLimit, total: SubtreeBytes) {
         let Some(entry) = self.entry(limit, now) else { return };
         let bytes = total.live;
         entry.deleted.bytes = total.deleted;
         if entry.measured.is_some_and(|before| bytes < before) {
-            entry.estimate.1 = now;
+            // Data was deleted, so the estimate may be too high.
+            entry.estimate.valid_until = now;
         }
         if entry.measured.is_some_and(|before| bytes != before) {
             entry.active_until = now + ACTIVE_FOR;
@@ -130,6 +147,8 @@ impl UsageLedger {
         let mut due: Vec<_> = due
             .map(|(subtree, entry)| (!entry.is_urgent(now), entry.measured_at, subtree))
             .collect();
+
+        // Subtrees that can wait get at most a quarter of a round.
         let urgent_count = due.iter().filter(|(can_wait, ..)| !can_wait).count();
         let count = (urgent_count + count_max.div_ceil(4)).min(count_max).min(due.len());
         self.backlog_count = outdated_count.saturating_sub(count);
@@ -175,6 +194,7 @@ impl UsageLedger {
         ]
     }
 
+    /// Updates the numbers for the metrics.
     fn count(&mut self) {
         self.exceeded_count = 0;
         self.fullest_percent = 0;
@@ -191,16 +211,15 @@ impl UsageLedger {
         if !self.entries.contains_key(subtree)
             && (self.entries.len() < ENTRIES_MAX || matches!(target, QuotaTarget::One(_)))
         {
-            let (measured, measured_at, written, estimate) = Default::default();
             let entry = SubtreeUse {
                 target: target.clone(),
                 limit: *bytes,
-                measured,
+                measured: None,
                 deleted: DeletedKeys::default(),
-                measured_at,
+                measured_at: Instant::default(),
                 active_until,
-                written,
-                estimate,
+                written: 0,
+                estimate: Estimate::default(),
             };
             // A slice would keep a whole frame in memory.
             self.entries.insert(
@@ -223,6 +242,8 @@ impl UsageLedger {
                 entry.active_until,
             )
         };
+
+        // Drop the `excess` entries that are worth least.
         let mut all: Vec<_> = self.entries.values().map(worth).collect();
         let least = *all.select_nth_unstable(excess).1;
         self.entries.retain(|_, entry| {
@@ -234,6 +255,7 @@ impl UsageLedger {
 }
 
 impl SubtreeUse {
+    /// Returns whether the subtree has a quota of its own, not that of a pattern.
     const fn is_single(&self) -> bool {
         matches!(self.target, QuotaTarget::One(_))
     }
@@ -267,8 +289,8 @@ impl SubtreeUse {
 /// Time in which a write usually reaches the rows and a measurement: three times the delay of
 /// `Store::flush_soon`.
 const ACTIVE_FOR: Duration = Duration::from_secs(15);
-/// Writes are large if they have this part of the room. So a subtree is measured about this often
-/// while it fills.
+/// Recent writes are large if they reach the room that is left divided by this. A subtree is thus
+/// measured about this many times while it fills.
 const URGENT_PART: u64 = 16;
 /// Most subtrees of patterns: 6 MB with short names, 24 MB with the longest.
 pub(super) const ENTRIES_MAX: usize = 1 << 15;

@@ -42,6 +42,7 @@ impl UsageRounds {
         alive: &BTreeSet<NodeId>,
         replicas: impl Fn(Partition) -> Vec<NodeId>,
     ) -> BTreeMap<NodeId, UsageRequest> {
+        // End the last round without the nodes that are down or too slow.
         for node in self.waiting.clone() {
             if !alive.contains(&node) || self.began + ROUND_DEADLINE <= now {
                 self.on_response(now, quotas, node, None);
@@ -55,6 +56,8 @@ impl UsageRounds {
         let subtrees = quotas.ledger().due(now, if self.is_slow { 1 } else { SUBTREES_MAX });
         let classes: BTreeSet<ReplicationClass> =
             subtrees.iter().map(|one| quotas.limits[&one.keyspace].class).collect();
+
+        // All nodes get the totals of the last round, even those that measure nothing in this one.
         let request = UsageRequest { subtrees, partitions: Vec::new(), totals };
         let told = alive.iter().filter(|_| !request.totals.is_empty());
         let mut requests: BTreeMap<_, _> = told.map(|node| (*node, request.clone())).collect();
@@ -104,8 +107,11 @@ impl UsageRounds {
             return;
         }
 
+        // A slow round measures only one subtree, so its time is scaled to that of a full round.
         let taken = now.since(self.began) * if self.is_slow { SUBTREES_MAX as u32 } else { 1 };
         self.is_slow = taken >= ROUND_DEADLINE;
+
+        // Partitions are missing from the sums, so they may only raise the known use.
         if self.is_partial {
             let mut sums = std::mem::take(&mut self.sums);
             for (subtree, sum) in &mut sums {

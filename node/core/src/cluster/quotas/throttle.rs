@@ -1,10 +1,13 @@
-//! Bounds the deleted keys of a subtree and the removed parts of its live ones, which its quota
-//! does not charge.
+//! Bounds what deletes leave behind, which a quota does not charge: tombstones, and the removed
+//! parts of live objects.
 //!
-//! Shape: deleted keys are free up to an *allowance*. Beyond it, a leaky bucket limits the growth
-//! of *residue*: the bytes that a delete could leave behind. Tombstone GC limits the age of most,
-//! so a rate limits their sum.
+//! Without a bound, a client could fill the disk by writing and deleting new keys for ever. Deleted
+//! keys are free up to an *allowance*. Beyond it, a leaky bucket limits how fast writes add
+//! *residue*: the bytes that would stay if the key were deleted. Tombstone GC removes most residue
+//! after some days, so limiting its rate also limits its sum.
+//!
 //! Source: docs/design/quotas.md#deleted-keys.
+//!
 //! Invariant: each refusal names a delay, and ends without an operator or tombstone GC.
 
 use std::time::Duration;
@@ -63,6 +66,8 @@ impl Quotas {
             return Ok(());
         }
         let mut ledger = self.ledger();
+
+        // Check all buckets before filling any, so that a refused write costs nothing.
         for SubtreeLimit { subtree, bytes: limit_bytes, .. } in limits {
             let Some(deleted) = ledger.throttled(subtree) else { continue };
             if !frees && deleted.drained_at > now + BURST {
@@ -117,8 +122,9 @@ fn bytes_per_s(limit_bytes: u64) -> u64 {
     (allowance_bytes(limit_bytes) / TOMBSTONE_LIFETIME_S).max(BYTES_PER_S_MIN)
 }
 
-/// A quota full of the smallest keys can be deleted and filled with others this often at full
-/// speed. Guess.
+/// The allowance as a multiple of the limit. Guess: a quota full of the smallest keys can be
+/// deleted and refilled this often at full speed. With less, ordinary churn would be throttled;
+/// with more, tombstones could take more of the disk.
 const ALLOWANCE_FACTOR: u64 = 4;
 /// About a million tombstones.
 pub(super) const ALLOWANCE_BYTES_MIN: u64 = 64 << 20;

@@ -1,11 +1,15 @@
 //! Decides which requests a node may serve while it is catching up.
 //!
-//! Shape: a node is *synced* if every active layout that lists it names its store. With any other
-//! store, after a wiped or restored directory or a WAL that lost acknowledged writes, the node is
-//! *catching up*. It first exchanges views with enough other holders of a partition. Then it stores
-//! and acknowledges writes, but refuses to read, scan, watch and mint, so that it never calls a
-//! lost object absent. This ends when it has pulled everything that is missing (`steps`). It serves
-//! consistent keys only when all active layouts name it.
+//! A layout names the store of each member. A node that runs with another store, after its
+//! directory was wiped, restored or damaged, is *catching up*. It passes three stages:
+//!
+//! 1. It refuses all requests of clients until it has *met* enough other holders of the partition.
+//!    They must know of the loss, or an ack of the lost store could still be counted.
+//! 2. It stores and acknowledges writes, but serves no reads, because it would call a lost key
+//!    absent. It also creates no deltas for clients, which needs the present object.
+//! 3. When it has pulled everything (`steps`), it is *synced* and serves all of that again. It
+//!    serves consistent keys only once all active layouts name its store.
+//!
 //! Source: docs/design/layouts.md#catching-up.
 
 use shoal_protocol::id::Partition;
@@ -50,6 +54,7 @@ impl Rebalancing {
         request: &ReplicaRequest,
         is_repair: bool,
     ) -> Result<(), Refusal> {
+        // A store that has forgotten its votes must not take part in Paxos.
         let is_consistent = || {
             view.metadata
                 .keyspace_by_id(request.keyspace())
@@ -64,6 +69,7 @@ impl Rebalancing {
         }
 
         let may_be_served = match request {
+            // Storing a write needs none of the lost data.
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::Validate { .. }
             | ReplicaRequest::StoreHint { .. }
@@ -71,6 +77,8 @@ impl Rebalancing {
                 is_repair || self.is_synced(view) || view.has_met_owners(partition)
             }
             ReplicaRequest::Lookup(_) if Rule::CaughtUpNamesKeys.is_broken() => true,
+            // A read could miss what was lost. Repair may still fetch what is left, if no complete
+            // holders can replace this one.
             ReplicaRequest::Get { .. }
             | ReplicaRequest::Scan(_)
             | ReplicaRequest::ChangedKeys(_)
@@ -78,12 +86,14 @@ impl Rebalancing {
             | ReplicaRequest::Batch { .. }
             | ReplicaRequest::Held { .. } => {
                 Rule::NeverAbsent.is_broken()
-                    || (is_repair && view.may_show_remains(partition))
+                    || (is_repair && view.may_serve_partial_data(partition))
                     || self.is_synced(view)
             }
             ReplicaRequest::Vote { .. } => {
                 Rule::VotesNeedMemory.is_broken() || self.is_synced(view)
             }
+
+            // These depend on the present object, or on the complete list of changes.
             ReplicaRequest::Mint { .. }
             | ReplicaRequest::Bind { .. }
             | ReplicaRequest::Watch(_)
@@ -104,8 +114,8 @@ impl Rebalancing {
         partition: Partition,
     ) -> bool {
         let is_held = view.rings.is_some_and(|rings| rings.is_owner(view.me, partition));
-        let is_open = view.is_proven && !self.dropped.is_dropping(partition);
-        let is_synced = (view.may_show_remains(partition) || self.is_synced(view)) && is_open;
+        let is_open = view.is_confirmed && !self.dropped.is_dropping(partition);
+        let is_synced = (view.may_serve_partial_data(partition) || self.is_synced(view)) && is_open;
         is_held && (is_synced || Rule::PullsFromSynced.is_broken())
     }
 }

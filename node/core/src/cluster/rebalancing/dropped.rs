@@ -1,14 +1,20 @@
-//! Past owners: drops the partitions that this node gave away, once no active layout lists the node
-//! as a holder.
+//! Deletes the partitions that have moved to other nodes.
 //!
-//! Shape: every store lists its partitions when only one layout is left, and before it closes a
-//! day. Those that this node no longer owns, the *leftovers*, are compared with each of their
-//! owners until it has all their content. Otherwise a late hint, or a write that an owner has
-//! missed, would lose a copy. Then the partition is noted as lost, so that this store never
-//! continues its old dots there if the partition comes back (docs/design/data-model.md#actors).
-//! When that is durable, the rows are deleted. Hints have partitions of their own, which stay.
+//! When only one layout is left, and again before tombstone GC closes a day, the store lists its
+//! partitions. Those that this node no longer owns are *leftovers*. Each one passes three stages:
+//!
+//! 1. It is compared with each of its owners, until all have its content. It may contain a write
+//!    that they lack, such as a late hint.
+//! 2. Its loss is noted durably. If the partition ever comes back, this store then writes under new
+//!    actors, and cannot reuse a dot (docs/design/data-model.md#actors).
+//! 3. Its rows are deleted.
+//!
+//! Hints have partitions of their own, which stay.
+//!
 //! Source: docs/design/layouts.md#rebalancing.
-//! Invariant: a partition stays as long as any active layout lists this node as its holder.
+//!
+//! Invariant: a partition stays as long as any active layout lists this node as its holder, because
+//! requests under that layout count on it.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +25,7 @@ use shoal_storage::DropId;
 use super::{Effect, RebalancingView};
 use crate::rules::Rule;
 
-/// The partitions that this node gave away and still has rows of.
+/// The partitions that have moved to other nodes, and of which this node still has rows.
 #[derive(Debug, Default)]
 pub(super) struct DroppedPartitions {
     /// Partitions that need anti-entropy, because their owners may lack something.
@@ -44,7 +50,7 @@ impl DroppedPartitions {
     /// Forgets the handovers that the new layouts make void, and searches for leftovers.
     pub(super) fn layouts_changed(&mut self, view: &RebalancingView<'_>, out: &mut Vec<Effect>) {
         self.handed_to.retain(|(partition, node, _)| {
-            view.is_given_away(*partition)
+            view.has_moved_out(*partition)
                 && view.rings.is_some_and(|rings| rings.is_owner(*node, *partition))
         });
         search(view, out);
@@ -57,18 +63,18 @@ impl DroppedPartitions {
         partitions: BTreeSet<Partition>,
         out: &mut Vec<Effect>,
     ) {
-        let given_away = partitions
+        let moved_out = partitions
             .into_iter()
-            .filter(|partition| view.is_given_away(*partition) && !self.is_dropping(*partition));
+            .filter(|partition| view.has_moved_out(*partition) && !self.is_dropping(*partition));
         // Without a keyspace in the partition's replication class, all its data was dropped, and
         // there is nothing to compare.
         let has_keyspaces = |partition: &Partition| {
             view.metadata.keyspaces().values().any(|info| info.spec.class == partition.class)
         };
-        let (leftovers, void): (BTreeSet<Partition>, BTreeSet<Partition>) = given_away
+        let (leftovers, without_keyspaces): (BTreeSet<Partition>, BTreeSet<Partition>) = moved_out
             .partition(|partition| has_keyspaces(partition) && !Rule::PastOwner.is_broken());
-        self.give_up(void, out);
-        self.unsynced_leftovers.retain(|partition| view.is_given_away(*partition));
+        self.give_up(without_keyspaces, out);
+        self.unsynced_leftovers.retain(|partition| view.has_moved_out(*partition));
         self.unsynced_leftovers.extend(leftovers);
         // The owner that was missing may have been removed.
         let done: BTreeSet<Partition> = self
@@ -92,12 +98,13 @@ impl DroppedPartitions {
         if !self.unsynced_leftovers.contains(&partition) {
             return;
         }
-        if !view.is_given_away(partition) {
+        if !view.has_moved_out(partition) {
             // This node owns the partition again.
             self.unsynced_leftovers.remove(&partition);
         } else if view.rings.is_some_and(|rings| rings.is_owner(with, partition)) {
             self.handed_to.insert((partition, with, view.metadata.state().incarnation(with)));
-            // Only an early drop leaves exchanges behind that could copy rows back.
+            // Wait for all owners, unless a test has broken one of two rules. The second one needs
+            // an early drop to show: only that leaves exchanges running which could copy rows back.
             let is_early = Rule::EveryOwner.is_broken() || Rule::CopiesNothingBack.is_broken();
             if !is_early && !self.is_handed_over(view, partition) {
                 return;
@@ -130,7 +137,8 @@ impl DroppedPartitions {
     /// Deletes the rows of the partitions that were given up, because the loss is durable now.
     pub(super) fn drop_rows(&mut self, view: &RebalancingView<'_>, out: &mut Vec<Effect>) {
         for partition in std::mem::take(&mut self.partitions) {
-            if view.is_given_away(partition) {
+            // The partition may have come back while its loss was being written.
+            if view.has_moved_out(partition) {
                 tracing::info!(?partition, "deleting a partition that has moved to other nodes");
                 out.push(Effect::Drop(partition));
             }

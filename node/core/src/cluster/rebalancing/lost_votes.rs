@@ -1,10 +1,16 @@
-//! Finds the partitions whose intact holders are too few to have every acknowledged write among
-//! them.
+//! Finds the partitions of which so many holders have lost their data that acknowledged writes may
+//! be gone.
 //!
-//! Shape: a holder is *intact* if it has the store that the target layout names, also under a later
-//! incarnation (`Losses::returned`). Keyspaces that merge go on with what is left. If the partition
-//! belongs to a consistent keyspace, its *votes are lost*.
+//! A holder is *intact* if it still has the store that the target layout names, even if that store
+//! was replaced for a while and has come back (`Losses::returned`). With fewer than P intact
+//! holders, a write may have been only on the lost disks.
+//!
+//! Keyspaces that merge go on with what is left. A consistent keyspace cannot: its *votes are
+//! lost*, and Paxos could decide a second time, for example grant a lock that is held. Its keys
+//! stay unavailable until a disk returns, or an operator accepts the loss.
+//!
 //! Source: docs/design/layouts.md#when-most-holders-lose-their-data.
+//!
 //! Invariant: while votes are lost, no layout names the stores that lost them, and none is retired.
 //! So these stores do not vote, and every node can see the loss in the cluster metadata.
 
@@ -28,6 +34,8 @@ pub(crate) struct LostVotes {
 }
 
 impl RebalancingView<'_> {
+    /// Returns the partitions of consistent keyspaces that have too few intact holders, and the
+    /// holders whose loss no operator has accepted.
     pub(super) fn lost_votes(&self, rings: &Rings) -> LostVotes {
         let mut lost = LostVotes::default();
         if self.replaced.is_empty() || Rule::LostVotesNeedConsent.is_broken() {
@@ -57,8 +65,8 @@ impl RebalancingView<'_> {
         lost
     }
 
-    /// Limits a pull to intact sources if there are enough, because after a loss the others serve
-    /// pulls, too.
+    /// Limits a pull to the intact sources, if there are enough of them. After a large loss,
+    /// incomplete holders serve pulls, too, and must not take the place of a complete one.
     pub(super) fn preferring_intact(
         &self,
         set: ReplicaSet<'_>,
@@ -81,9 +89,9 @@ impl RebalancingView<'_> {
         pull
     }
 
-    /// Returns whether this store can lack acknowledged writes, although it has caught up. A store
-    /// that has returned does not count here: the one in its place has not voted, but has
-    /// acknowledged other writes.
+    /// Returns whether this store can lack acknowledged writes even after it has caught up. A store
+    /// that has come back does not count as complete here: it has all votes, but its temporary
+    /// replacement has acknowledged other writes.
     pub(super) fn stays_partial(&self, rings: &Rings) -> bool {
         rings.iter().any(|ring| {
             self.held(ring).any(|(_, set)| are_too_few(set, |node| self.is_named(node)))
@@ -100,6 +108,7 @@ impl RebalancingView<'_> {
             || self.named(node).zip(self.replaced.get(&node)).is_some_and(has_returned)
     }
 
+    /// Returns whether a node runs with the store that the target layout names.
     fn is_named(&self, node: NodeId) -> bool {
         let has_named =
             self.replaced.get(&node).is_none_or(|newest| self.named(node) == Some(&newest.mark()));

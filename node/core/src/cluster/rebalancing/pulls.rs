@@ -55,7 +55,7 @@ pub(super) struct Pulls {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Drawbacks {
     /// The node cannot be reached.
-    pub(super) is_away: bool,
+    pub(super) is_unreachable: bool,
     pub(super) is_catching_up: bool,
     /// Gossip suspects the node to be down.
     pub(super) is_suspect: bool,
@@ -84,7 +84,7 @@ fn is_from(pulled: &Pulled, source: PullSource) -> bool {
 impl Pulls {
     /// Returns the pulls that still count for another target. Incoming partitions must be pulled
     /// again, because more may have been written in between.
-    pub(super) fn toward_another(mut self) -> Self {
+    pub(super) fn for_new_target(mut self) -> Self {
         self.refilled.retain(|(purpose, _)| *purpose == PullPurpose::Recovery);
         Self {
             recovered: self.recovered,
@@ -95,8 +95,8 @@ impl Pulls {
     }
 
     /// Returns whether a partition must be pulled from the other replica sets, too. That stays so
-    /// when the neighbours have caught up, because earlier pulls from them brought only their
-    /// remains.
+    /// when the neighbours have caught up, because the earlier pulls from them brought only what
+    /// they had left.
     pub(super) fn needs_refill(
         &mut self,
         purpose: PullPurpose,
@@ -117,7 +117,7 @@ impl Pulls {
 
     /// Sets the newest store of each member. Returns whether any store was replaced; completed
     /// pulls from such a store no longer count.
-    pub(super) fn know(&mut self, stores: BTreeMap<NodeId, Actor>) -> bool {
+    pub(super) fn set_stores(&mut self, stores: BTreeMap<NodeId, Actor>) -> bool {
         let before = std::mem::replace(&mut self.stores, stores);
         let is_replaced = |(node, store): &(NodeId, Actor)| {
             self.stores.get(node).is_some_and(|newest| newest != store)
@@ -159,10 +159,13 @@ impl Pulls {
             let mut left: Vec<PullSource> =
                 pull.sources.iter().map(|node| (pull.partition, *node)).collect();
             left.retain(|source| !is_from(pulled, *source));
+
+            // The worst drawback comes first in the key. Among equals, a pull that is running is
+            // kept.
             left.sort_by_key(|source| {
-                let Drawbacks { is_away, is_catching_up, is_suspect } = drawbacks(source.1);
+                let Drawbacks { is_unreachable, is_catching_up, is_suspect } = drawbacks(source.1);
                 (
-                    is_away,
+                    is_unreachable,
                     self.avoided.contains_key(source),
                     is_catching_up,
                     is_suspect,
@@ -238,8 +241,9 @@ impl Pulls {
     }
 }
 
-/// How long other sources are preferred to one that failed. Guess: long enough to pull from another
-/// one, and short enough if there is no other.
+/// How long other sources are preferred to one that has failed. Guess: long enough to pull a
+/// partition from another one. With less, the pull could switch back to the failing source; with
+/// more, a source that has recovered would stay unused.
 const AVOIDED_FOR: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
@@ -286,10 +290,10 @@ mod tests {
         let mut pulls = Pulls::default();
         let stores =
             |seventh| BTreeMap::from([(NodeId(7), Actor(seventh)), (NodeId(8), Actor(80))]);
-        assert!(!pulls.know(stores(70)));
+        assert!(!pulls.set_stores(stores(70)));
         assert!(need(&mut pulls, &[1], &[7]).into_iter().all(|source| pulls.done(source)));
         assert!(need(&mut pulls, &[2], &[8]).into_iter().all(|source| pulls.done(source)));
-        assert!(!pulls.know(stores(70)) && pulls.know(stores(71)));
+        assert!(!pulls.set_stores(stores(70)) && pulls.set_stores(stores(71)));
         assert_eq!(need(&mut pulls, &[1], &[7]), BTreeSet::from([(partition(1), NodeId(7))]));
         assert_eq!(need(&mut pulls, &[2], &[8]), BTreeSet::new());
     }
@@ -347,7 +351,7 @@ mod tests {
                 [false, true, true]
             );
         }
-        let mut pulls = pulls.toward_another();
+        let mut pulls = pulls.for_new_target();
         assert_eq!(
             purposes.map(|purpose| pulls.needs_refill(purpose, partition(1), false)),
             [false, true]

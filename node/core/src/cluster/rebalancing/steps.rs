@@ -17,6 +17,7 @@ use crate::cluster::ring::{Evidence, RebalancingStep, Ring, Rings};
 use crate::rules::Rule;
 
 impl Rebalancing {
+    /// Takes every step that is possible now.
     pub(super) fn check(
         &mut self,
         now: Instant,
@@ -25,6 +26,8 @@ impl Rebalancing {
     ) {
         let Some(rings) = view.rings else { return };
         self.follow_lost_votes(view, rings);
+
+        // Only the newest store of a node may take steps, and not while it is being replaced.
         let Some(store) = view.metadata.store_generation().map(|store| store.mark()) else {
             return;
         };
@@ -32,12 +35,16 @@ impl Rebalancing {
             return;
         }
 
-        if self.aim(store, rings.target().layout().id()) || self.know_stores(view, rings) {
+        // Pulls that were begun for another target, or from a store that was lost since, must start
+        // again. The check continues when repair has dropped them.
+        if self.set_goal(store, rings.target().layout().id()) || self.follow_stores(view, rings) {
             return out.push(Effect::WithdrawPulls);
         }
+
         attest_fences(view, rings, store, out);
 
-        // Choose the pulls, and attest the steps that need no more.
+        // If this node has lost its data, choose the pulls that recover it. When none is left, ask
+        // for a layout that names the new store.
         let mut wanted = BTreeSet::new();
         self.pulls.begin(now);
         self.recover(view, rings, store, &mut wanted);
@@ -50,11 +57,19 @@ impl Rebalancing {
                 may_vote,
             }));
         }
+
+        // Choose the pulls of the partitions that move here.
         for from in rings.older() {
-            self.take_in(view, RebalancingStep { from, to: rings.target() }, &mut wanted, out);
+            self.pull_incoming(
+                view,
+                RebalancingStep { from, to: rings.target() },
+                &mut wanted,
+                out,
+            );
         }
         self.want(wanted, out);
 
+        // While votes are lost, the older layouts are what shows the loss, so they must stay.
         if self.lost_votes.nodes.is_empty() {
             retire_layouts(view, rings, out);
         }
@@ -76,7 +91,7 @@ impl Rebalancing {
 
     /// Restarts the pulls if the target or this store has changed, because more may have been
     /// written in between. Returns whether they were restarted.
-    fn aim(&mut self, store: StoreMark, target: LayoutId) -> bool {
+    fn set_goal(&mut self, store: StoreMark, target: LayoutId) -> bool {
         let goal = Some((store, target));
         if self.goal == goal {
             return false;
@@ -88,8 +103,10 @@ impl Rebalancing {
             dropped: before.dropped,
             ..Self::default()
         };
+
+        // If only the target has changed, what this store has recovered still counts.
         if before.goal.is_some_and(|(earlier, _)| earlier == store) {
-            self.pulls = before.pulls.toward_another();
+            self.pulls = before.pulls.for_new_target();
             self.caught_up = before.caught_up;
         }
         true
@@ -97,12 +114,12 @@ impl Rebalancing {
 
     /// Notes the newest store of each member, and restarts the pulls from stores that were
     /// replaced. Returns whether there are such stores.
-    fn know_stores(&mut self, view: &RebalancingView<'_>, rings: &Rings) -> bool {
+    fn follow_stores(&mut self, view: &RebalancingView<'_>, rings: &Rings) -> bool {
         let members = rings.iter().flat_map(|ring| ring.layout().members());
         let stores = members
             .filter_map(|node| Some((*node, view.metadata.state().incarnation(*node)?)))
             .collect();
-        self.pulls.know(stores)
+        self.pulls.set_stores(stores)
     }
 
     /// Chooses the pulls that replace what an earlier store of this node held. Notes the layouts
@@ -144,7 +161,7 @@ impl Rebalancing {
 
     /// Chooses the pulls of partitions that come in from an older layout. Attests each replication
     /// class for which they are complete.
-    fn take_in(
+    fn pull_incoming(
         &mut self,
         view: &RebalancingView<'_>,
         step: RebalancingStep<'_>,
@@ -182,7 +199,8 @@ impl Rebalancing {
         };
         let is_source = |node: NodeId| is_fenced(node) && view.knows_this_store(node);
         let has_all = self.has_all_of(view, step.from.layout());
-        // A refill here would hide most histories in which that of catching up is too small.
+        // Tests that break the refill of a recovering node also switch this one off, because it
+        // would hide most of the failures that they look for.
         let may_refill =
             !Rule::RefillsFromAfar.is_broken() && !Rule::RefillsFromAllRegions.is_broken();
 

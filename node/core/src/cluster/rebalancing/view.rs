@@ -30,7 +30,7 @@ pub(crate) struct RebalancingView<'a> {
     /// Whether a store waits for a new incarnation to become durable.
     pub(crate) is_renewing: bool,
     /// Whether other nodes have confirmed that the data directory is not an outdated copy.
-    pub(crate) is_proven: bool,
+    pub(crate) is_confirmed: bool,
 }
 
 impl RebalancingView<'_> {
@@ -91,9 +91,9 @@ impl RebalancingView<'_> {
             && own_sets.all(|set| self.has_met_enough(set))
     }
 
-    /// Returns whether this store has exchanged views with N - W + 1 other holders. One of them
-    /// then knows of each holder that was replaced, and of each that an earlier ack names. With W =
-    /// 1 there are only N - 1 others, and all are needed.
+    /// Returns whether this store has met N - W + 1 other holders (`ClusterMetadata::has_met`).
+    /// Every write quorum then includes one that knows of this store, and whose ack voids an ack of
+    /// the lost one. With W = 1 there are only N - 1 others, and all are needed.
     pub(super) fn has_met_enough(&self, set: ReplicaSet<'_>) -> bool {
         let met = set
             .primaries
@@ -123,13 +123,13 @@ impl RebalancingView<'_> {
 
     /// Returns whether this store may be pulled from while it is catching up. The other holders
     /// must know that it has lost data, or they would take it for complete.
-    pub(super) fn may_show_remains(&self, partition: Partition) -> bool {
+    pub(super) fn may_serve_partial_data(&self, partition: Partition) -> bool {
         self.is_short_of_holders(partition, self.me) && self.has_met_owners(partition)
     }
 
-    /// Returns whether this node no longer owns a partition. Partitions of hints are never given
-    /// away, and neither is one whose area has no members in the target layout.
-    pub(super) fn is_given_away(&self, partition: Partition) -> bool {
+    /// Returns whether this node no longer owns a partition. Partitions of hints never move. Nor
+    /// does a partition that has no owner in the target layout, because its data could go nowhere.
+    pub(super) fn has_moved_out(&self, partition: Partition) -> bool {
         let Some(rings) = self.rings else { return false };
         let me = self.me;
         let is_owner = if Rule::PastOwner.is_broken() {
@@ -144,7 +144,7 @@ impl RebalancingView<'_> {
     /// Returns the reasons to prefer other sources to a node.
     pub(super) fn drawbacks(&self, node: NodeId) -> Drawbacks {
         Drawbacks {
-            is_away: !self.alive.contains(&node),
+            is_unreachable: !self.alive.contains(&node),
             is_catching_up: self.replaced.contains_key(&node),
             is_suspect: self.suspects.contains(&node),
         }

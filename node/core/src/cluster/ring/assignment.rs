@@ -1,16 +1,23 @@
-//! Assignment of partitions to nodes: each partition starts with its best nodes; then replicas move
-//! along the cheapest paths until no node is above its cap or below its floor.
+//! Assigns partitions to nodes, as close to the rendezvous scores as the limits on each node allow.
 //!
-//! Shape: a minimum-cost flow. Each partition sends `replicas` units through its zones to nodes, at
-//! most the zone cap through each zone. A unit costs the node's score. Without caps on nodes, the
-//! cheapest flow gives every partition its best nodes; this is the start. While a node is above its
-//! cap, the cheapest chain of exchanges moves one unit from it to a node with capacity. (Successive
-//! shortest paths: Busacker & Gowen 1960. Giving up a replica has a negative cost, so the search is
-//! Bellman & Ford with a queue.) If no chain exists, the node stays above its cap. Then nodes above
-//! their floors give to those below, in the same way. Why not a stable matching: there, a full node
-//! refuses the partitions that it scores worst, without regard to where they go next, and the
-//! resulting chains grow long when most nodes are full; see docs/decisions/0013.
-//! Invariants: the owners of a partition are different nodes, at most the zone cap in one zone; the
+//! Each partition starts with its best nodes. Suppose that n1 then has too many partitions. It can
+//! give one to n2, which scores it nearly as well. If n2 is full, too, n2 passes another one on to
+//! n3. Of all such chains, the one is chosen that makes the sum of the scores worse by the least.
+//! This is repeated until no node is above its *cap*, or no chain is left. Then nodes below their
+//! *floor* are filled up in the same way.
+//!
+//! That is a minimum-cost flow. Each partition sends one unit for each replica through a zone to a
+//! node, and a unit costs the node's score:
+//!
+//! ```text
+//! partition ──(at most the zone cap)──> (partition, zone) ──(at most 1)──> node
+//! ```
+//!
+//! Source: successive shortest paths (Busacker & Gowen 1960). Giving up a replica has a negative
+//! cost, so paths are found by Bellman-Ford with a queue. A stable matching would be simpler, but
+//! moves more data when most nodes are full (docs/decisions/0013).
+//!
+//! Invariants: the owners of a partition are different nodes, at most the zone cap in one zone. The
 //! result is a pure function of scores, shares and zones.
 
 use std::collections::VecDeque;
@@ -36,7 +43,7 @@ pub(super) struct Assignment<'a> {
 
 /// A vertex of the flow's graph.
 #[derive(Clone, Copy, Debug)]
-enum Stop {
+enum Vertex {
     Node(usize),
     /// A partition that needs one more owner in any zone.
     Partition(usize),
@@ -65,8 +72,11 @@ impl<'a> Assignment<'a> {
             loads: vec![0; holders.len()],
         };
         for partition in 0..partitions_count {
-            assignment.take_the_best(partition, replicas);
+            assignment.assign_best_nodes(partition, replicas);
         }
+
+        // First relieve the nodes above their caps. Then let those above their floors give to those
+        // below.
         for limits in [&shares.caps, &shares.floors] {
             while let Some(path) = assignment.cheapest_path(limits) {
                 assignment.shift(&path);
@@ -89,7 +99,8 @@ impl<'a> Assignment<'a> {
         nodes
     }
 
-    fn take_the_best(&mut self, partition: usize, replicas: usize) {
+    /// Gives a partition its best nodes, skipping those whose zone is full.
+    fn assign_best_nodes(&mut self, partition: usize, replicas: usize) {
         let mut left = replicas;
         for node in self.ranked(partition) {
             let zone = self.holders[node].zone;
@@ -103,52 +114,61 @@ impl<'a> Assignment<'a> {
     }
 
     /// Finds the cheapest path from a node above its limit to a node below its limit.
-    fn cheapest_path(&self, limits: &[usize]) -> Option<Vec<Stop>> {
+    fn cheapest_path(&self, limits: &[usize]) -> Option<Vec<Vertex>> {
+        // No node could take another replica.
         if self.loads.iter().zip(limits).all(|(load, limit)| load >= limit) {
             return None;
         }
 
-        let mut search = Search::new(self.index(Stop::Zone(self.partitions_count, 0)));
+        // Search from all overloaded nodes at once.
+        let mut search = Search::new(self.index(Vertex::Zone(self.partitions_count, 0)));
         for node in (0..self.loads.len()).filter(|&node| self.loads[node] > limits[node]) {
-            search.begin(self.index(Stop::Node(node)), Stop::Node(node));
+            search.begin(self.index(Vertex::Node(node)), Vertex::Node(node));
         }
-        while let Some((stop, cost)) = search.next(|stop| self.index(stop)) {
-            self.steps(stop, |next, more| search.reach(self.index(next), next, stop, cost + more));
+        while let Some((vertex, cost)) = search.next(|vertex| self.index(vertex)) {
+            self.for_each_edge(vertex, |next, more| {
+                search.reach(self.index(next), next, vertex, cost + more)
+            });
         }
+
+        // The path ends at the node with capacity that is cheapest to reach.
         let with_capacity = (0..self.loads.len()).filter(|&node| self.loads[node] < limits[node]);
         let reached = with_capacity
-            .filter_map(|node| Some((search.costs[self.index(Stop::Node(node))]?, node)));
+            .filter_map(|node| Some((search.costs[self.index(Vertex::Node(node))]?, node)));
         let (_, end) = reached.min()?;
-        Some(search.path(Stop::Node(end), |stop| self.index(stop)))
+        Some(search.path(Vertex::Node(end), |vertex| self.index(vertex)))
     }
 
-    /// Calls `go` for every edge from a vertex, with its cost.
-    fn steps(&self, from: Stop, mut go: impl FnMut(Stop, i64)) {
+    /// Calls `visit` for every edge from a vertex, with its cost.
+    fn for_each_edge(&self, from: Vertex, mut visit: impl FnMut(Vertex, i64)) {
         match from {
-            Stop::Node(node) => {
+            // A node can give up any of its partitions, which takes its score off the sum.
+            Vertex::Node(node) => {
                 for partition in
                     (0..self.partitions_count).filter(|&partition| self.owned[partition][node])
                 {
-                    go(
-                        Stop::Zone(partition, self.holders[node].zone),
+                    visit(
+                        Vertex::Zone(partition, self.holders[node].zone),
                         -self.scores[node][partition].0,
                     );
                 }
             }
-            Stop::Zone(partition, zone) => {
+            // The free replica can leave the zone, or go to another node in it.
+            Vertex::Zone(partition, zone) => {
                 if self.zone_counts[partition][zone] > 0 {
-                    go(Stop::Partition(partition), 0);
+                    visit(Vertex::Partition(partition), 0);
                 }
                 for (node, holder) in self.holders.iter().enumerate() {
                     if holder.zone == zone && !self.owned[partition][node] {
-                        go(Stop::Node(node), self.scores[node][partition].0);
+                        visit(Vertex::Node(node), self.scores[node][partition].0);
                     }
                 }
             }
-            Stop::Partition(partition) => {
+            // It can enter any zone that is below its cap.
+            Vertex::Partition(partition) => {
                 for (zone, &count) in self.zone_counts[partition].iter().enumerate() {
                     if count < self.shares.zone_cap {
-                        go(Stop::Zone(partition, zone), 0);
+                        visit(Vertex::Zone(partition, zone), 0);
                     }
                 }
             }
@@ -156,25 +176,28 @@ impl<'a> Assignment<'a> {
     }
 
     /// Moves one unit along a path.
-    fn shift(&mut self, path: &[Stop]) {
+    fn shift(&mut self, path: &[Vertex]) {
         for pair in path.windows(2) {
             match (pair[0], pair[1]) {
-                (Stop::Node(node), Stop::Zone(partition, _)) => {
+                (Vertex::Node(node), Vertex::Zone(partition, _)) => {
                     self.owned[partition][node] = false;
                     self.loads[node] -= 1;
                 }
-                (Stop::Zone(partition, _), Stop::Node(node)) => {
+                (Vertex::Zone(partition, _), Vertex::Node(node)) => {
                     self.owned[partition][node] = true;
                     self.loads[node] += 1;
                 }
-                (Stop::Zone(partition, zone), Stop::Partition(_)) => {
+                (Vertex::Zone(partition, zone), Vertex::Partition(_)) => {
                     self.zone_counts[partition][zone] -= 1
                 }
-                (Stop::Partition(_), Stop::Zone(partition, zone)) => {
+                (Vertex::Partition(_), Vertex::Zone(partition, zone)) => {
                     self.zone_counts[partition][zone] += 1
                 }
-                (Stop::Node(_) | Stop::Partition(_), Stop::Node(_) | Stop::Partition(_))
-                | (Stop::Zone(..), Stop::Zone(..)) => {
+                (
+                    Vertex::Node(_) | Vertex::Partition(_),
+                    Vertex::Node(_) | Vertex::Partition(_),
+                )
+                | (Vertex::Zone(..), Vertex::Zone(..)) => {
                     unreachable!(
                         "`steps` leads from nodes and partitions to zones, and from zones back"
                     )
@@ -184,66 +207,69 @@ impl<'a> Assignment<'a> {
     }
 
     /// Numbers the vertices without gaps. The number after the last one is their count.
-    fn index(&self, stop: Stop) -> usize {
+    fn index(&self, vertex: Vertex) -> usize {
         let nodes = self.holders.len();
-        match stop {
-            Stop::Node(node) => node,
-            Stop::Partition(partition) => nodes + partition,
-            Stop::Zone(partition, zone) => {
+        match vertex {
+            Vertex::Node(node) => node,
+            Vertex::Partition(partition) => nodes + partition,
+            Vertex::Zone(partition, zone) => {
                 nodes + self.partitions_count + partition * self.zones_count + zone
             }
         }
     }
 }
 
-/// Search for cheapest paths from several start vertices.
+/// A Bellman-Ford search for the cheapest paths from several start vertices.
 struct Search {
     /// By vertex: cost of the cheapest known path.
     costs: Vec<Option<i64>>,
     /// By vertex: the vertex before it on that path.
-    before: Vec<Option<Stop>>,
-    waits: Vec<bool>,
-    queue: VecDeque<Stop>,
+    before: Vec<Option<Vertex>>,
+    /// By vertex: whether it is in `queue`.
+    is_queued: Vec<bool>,
+    /// The vertices whose cost has fallen since their edges were last followed.
+    queue: VecDeque<Vertex>,
 }
 
 impl Search {
-    fn new(stops_count: usize) -> Self {
+    fn new(vertices_count: usize) -> Self {
         Self {
-            costs: vec![None; stops_count],
-            before: vec![None; stops_count],
-            waits: vec![false; stops_count],
+            costs: vec![None; vertices_count],
+            before: vec![None; vertices_count],
+            is_queued: vec![false; vertices_count],
             queue: VecDeque::new(),
         }
     }
 
-    fn begin(&mut self, index: usize, stop: Stop) {
+    fn begin(&mut self, index: usize, vertex: Vertex) {
         self.costs[index] = Some(0);
-        self.waits[index] = true;
-        self.queue.push_back(stop);
+        self.is_queued[index] = true;
+        self.queue.push_back(vertex);
     }
 
-    fn next(&mut self, index: impl Fn(Stop) -> usize) -> Option<(Stop, i64)> {
-        let stop = self.queue.pop_front()?;
-        let index = index(stop);
-        self.waits[index] = false;
-        Some((stop, self.costs[index]?))
+    fn next(&mut self, index: impl Fn(Vertex) -> usize) -> Option<(Vertex, i64)> {
+        let vertex = self.queue.pop_front()?;
+        let index = index(vertex);
+        self.is_queued[index] = false;
+        Some((vertex, self.costs[index]?))
     }
 
-    fn reach(&mut self, index: usize, stop: Stop, before: Stop, cost: i64) {
+    /// Notes a path to `vertex` through `before`, if it is cheaper than the known one.
+    fn reach(&mut self, index: usize, vertex: Vertex, before: Vertex, cost: i64) {
         if self.costs[index].is_some_and(|known| known <= cost) {
             return;
         }
         self.costs[index] = Some(cost);
         self.before[index] = Some(before);
-        if !std::mem::replace(&mut self.waits[index], true) {
-            self.queue.push_back(stop);
+        if !std::mem::replace(&mut self.is_queued[index], true) {
+            self.queue.push_back(vertex);
         }
     }
 
     /// Returns the path to `end` from its start.
-    fn path(&self, end: Stop, index: impl Fn(Stop) -> usize) -> Vec<Stop> {
+    fn path(&self, end: Vertex, index: impl Fn(Vertex) -> usize) -> Vec<Vertex> {
         let mut path = vec![end];
-        while let Some(before) = path.last().and_then(|&stop| self.before[index(stop)]) {
+        while let Some(before) = path.last().and_then(|&vertex| self.before[index(vertex)]) {
             path.push(before);
         }
         path.reverse();

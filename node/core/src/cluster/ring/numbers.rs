@@ -1,14 +1,22 @@
 //! Quorum numbers: how many replicas a replication class has in a layout, and how many of them a
 //! request needs.
 //!
-//! Shape: N = min(n, nodes). R and W are a majority of N if the replication class asks for 0, else
-//! min(r, N), min(w, N). Three more numbers control the rebalancing from an older layout to its
-//! successor. P = N - W + 1 old holders have every acknowledged write among them, so a new holder
-//! pulls from that many. F = max(N - R + 1, N - W + 1, N / 2 + 1, W) old holders must know the
-//! successor before the older layout is retired. They refuse requests that do not know it, so no
-//! quorum is left under the older layout alone, and of two nodes that retire it, one knows of the
-//! other. S = max(N - R + 1, W) new holders must have all data. Then every read meets one of them,
-//! and the data survives W - 1 losses.
+//! N, R and W are those of Dynamo §4.5. A keyspace asks for n, r and w, but a small cluster may not
+//! have so many nodes. So N = min(n, nodes), and R and W are at most N. An r or w of 0 means a
+//! majority of N.
+//!
+//! Three more numbers keep quorums overlapping while data moves from an older layout to the next.
+//! With N = 3 and R = W = 2, each of them is 2.
+//!
+//! - **P = N - W + 1** old holders are *pulled* from by a new holder. An acknowledged write is on W
+//!   of the N, so any P of them include one that has it.
+//! - **F = max(N - R + 1, N - W + 1, N / 2 + 1, W)** old holders must be *fenced* before the older
+//!   layout is retired: they know the new layout, and refuse requests that do not. Too few are then
+//!   left for a read or a write under the older layout alone. And because F is a majority, two
+//!   nodes cannot retire it without one knowing of the other.
+//! - **S = max(N - R + 1, W)** new holders must be *synced* by then: they have pulled all data.
+//!   Every read quorum then includes one of them, and the data survives the loss of W - 1 nodes.
+//!
 //! Source: docs/design/layouts.md#quorum-numbers. Random histories fail if P, F or S is lower by 1.
 
 use shoal_protocol::id::ReplicationClass;
@@ -38,14 +46,17 @@ impl Numbers {
     /// Returns P, the number of holders that have every acknowledged write among them.
     #[must_use]
     pub fn pulls(self) -> usize {
-        less(usize::from(self.n - self.w) + 1, Rule::PullsFromEnough)
+        one_less_if_broken(usize::from(self.n - self.w) + 1, Rule::PullsFromEnough)
     }
 
     /// Returns P for a holder that lost its own data, so at most N - 1. With W = 1 even all others
     /// may not have every write.
     #[must_use]
     pub fn pulls_of_others(self) -> usize {
-        less(self.pulls().min(usize::from(self.n.saturating_sub(1))), Rule::RecoversFromEnough)
+        one_less_if_broken(
+            self.pulls().min(usize::from(self.n.saturating_sub(1))),
+            Rule::RecoversFromEnough,
+        )
     }
 
     /// Returns F, the number of holders that must know a layout's successor before the layout is
@@ -53,7 +64,10 @@ impl Numbers {
     #[must_use]
     pub fn fences(self) -> usize {
         let Self { n, r, w, .. } = self;
-        less(usize::from((n - r + 1).max(n - w + 1).max(n / 2 + 1).max(w)), Rule::Fences)
+        one_less_if_broken(
+            usize::from((n - r + 1).max(n - w + 1).max(n / 2 + 1).max(w)),
+            Rule::Fences,
+        )
     }
 
     /// Returns S, the number of new holders that must have all data before the older layout is
@@ -61,12 +75,12 @@ impl Numbers {
     #[must_use]
     pub fn syncs(self) -> usize {
         let Self { n, r, w, .. } = self;
-        less(usize::from((n - r + 1).max(w)), Rule::Syncs)
+        one_less_if_broken(usize::from((n - r + 1).max(w)), Rule::Syncs)
     }
 }
 
 /// Subtracts one if a test has broken the rule.
-fn less(count: usize, rule: Rule) -> usize {
+fn one_less_if_broken(count: usize, rule: Rule) -> usize {
     if rule.is_broken() { count.saturating_sub(1) } else { count }
 }
 

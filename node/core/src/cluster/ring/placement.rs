@@ -1,12 +1,20 @@
-//! The map from partitions to nodes: capacity-bounded weighted rendezvous.
+//! The preference lists: which nodes hold each partition, and which ones stand in for them.
 //!
-//! Shape: each node has a score for every partition (`rendezvous`) and a floor and a cap on its
-//! number of partitions (`shares`). Partitions go to the nodes with the best scores at the lowest
-//! total cost within these (`assignment`). If the caps leave no capacity, some nodes go above
-//! theirs.
-//! Source: docs/design/layouts.md#placement; docs/decisions/0013.
-//! Invariants: a partition's owners are different nodes, at most the zone cap in one zone; the map
-//! is a pure function of (intent, replicas, partitions), whatever layouts came before.
+//! The lists are computed in three steps:
+//!
+//! 1. `rendezvous` gives each node a score for each partition, from a hash of the two. Taking the N
+//!    best nodes would be plain rendezvous hashing: few partitions move when a node joins, but
+//!    chance leaves some nodes with too many.
+//! 2. `shares` computes the fewest and the most partitions that each node should hold, from its
+//!    weight, and how many replicas of one partition a zone may hold.
+//! 3. `assignment` starts with the N best nodes, and moves replicas until these limits hold,
+//!    staying as close to the scores as it can. If the limits cannot be met, some nodes exceed
+//!    them.
+//!
+//! Source: Dynamo §4.3; docs/design/layouts.md#placement; docs/decisions/0013.
+//!
+//! Invariants: a partition's primaries are different nodes, and no zone has more of them than its
+//! cap. The lists depend only on the nodes, N and the number of partitions, not on earlier layouts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +25,13 @@ use super::assignment::Assignment;
 use super::rendezvous::Score;
 use super::shares::{RingShares, ShareHolder};
 
-/// The nodes of one partition.
+/// The nodes of one partition, in the order in which they are preferred.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PreferenceList {
-    /// The owners, best score first.
+    /// The nodes that store the partition, best score first.
     pub primaries: Vec<NodeId>,
-    /// Fallbacks for unavailable owners, in this order: zones without an owner first, then by
-    /// score.
+    /// All other nodes, which keep hints for primaries that are down. Those in zones without a
+    /// primary come first, because they are less likely to fail with one. Then the score decides.
     pub fallbacks: Vec<NodeId>,
 }
 
@@ -38,39 +46,45 @@ impl PreferenceList {
 /// The preference lists of all partitions, for one number of replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
+    /// By partition index.
     lists: Vec<PreferenceList>,
     unusable: BTreeMap<NodeId, u32>,
 }
 
 impl Placement {
-    /// Computes the lists with `class.n` replicas, or as many as there are nodes.
+    /// Computes the lists with `class.n` primaries each, or as many as there are nodes.
     #[must_use]
     pub fn compute(intent: &Intent, class: ReplicationClass, partitions_count: u16) -> Self {
         let nodes = intent.holders();
-        let zones: BTreeSet<&str> = nodes.iter().map(|(_, role)| role.zone.as_str()).collect();
-        let zone_index = |zone: &str| zones.iter().take_while(|&&z| z < zone).count();
-        let holders: Vec<ShareHolder> = nodes
-            .iter()
-            .map(|(_, role)| ShareHolder { zone: zone_index(&role.zone), weight: role.weight })
-            .collect();
         let replicas = usize::from(class.n).min(nodes.len());
-        let shares = RingShares::of(&holders, zones.len(), replicas, usize::from(partitions_count));
-        let ids: Vec<NodeId> = nodes.iter().map(|&(node, _)| node).collect();
-        let scores: Vec<Vec<Score>> = nodes
-            .iter()
-            .map(|(node, role)| Score::of_node(*node, role.weight, partitions_count))
-            .collect();
         let partitions = usize::from(partitions_count);
+
+        // The steps below refer to nodes by their position in `nodes`, and to zones by their
+        // position in alphabetical order.
+        let zones: BTreeSet<&str> = nodes.iter().map(|(_, role)| role.zone.as_str()).collect();
+        let mut ids = Vec::new();
+        let mut holders = Vec::new();
+        let mut scores = Vec::new();
+        for (node, role) in &nodes {
+            let zone = zones.iter().take_while(|&&other| other < role.zone.as_str()).count();
+            ids.push(*node);
+            holders.push(ShareHolder { zone, weight: role.weight });
+            scores.push(Score::of_node(*node, role.weight, partitions_count));
+        }
+
+        let shares = RingShares::of(&holders, zones.len(), replicas, partitions);
         let assignment = Assignment::of(&holders, &shares, &scores, replicas, partitions);
-        let lists = (0..partitions).map(|index| list(&ids, &holders, &assignment, index));
-        let reported = ids.iter().zip(&shares.unusable).filter(|(_, slots)| **slots > 0);
+        let lists =
+            (0..partitions).map(|index| preference_list(&ids, &holders, &assignment, index));
+
+        let unusable = ids.iter().copied().zip(shares.unusable.iter().copied());
         Self {
             lists: lists.collect(),
-            unusable: reported.map(|(&node, &slots)| (node, slots)).collect(),
+            unusable: unusable.filter(|(_, slots)| *slots > 0).collect(),
         }
     }
 
-    /// Appends the placement on other nodes to each list.
+    /// Appends the lists of another region to these, partition by partition.
     pub(super) fn followed_by(mut self, other: Self) -> Self {
         for (list, more) in self.lists.iter_mut().zip(other.lists) {
             list.primaries.extend(more.primaries);
@@ -92,30 +106,35 @@ impl Placement {
         &self.lists
     }
 
-    /// Returns, for each node that cannot use its full weight, the number of replicas missing to
-    /// it. The reasons are that a node holds a partition only once, and that each zone may hold few
-    /// replicas.
+    /// Returns the nodes that get less than their weight asks for, each with the number of replicas
+    /// that it lacks. For example, with three nodes and N = 3 each node holds everything,
+    /// regardless of its weight.
     #[must_use]
     pub const fn unusable(&self) -> &BTreeMap<NodeId, u32> {
         &self.unusable
     }
 }
 
-/// Returns the owners of a partition, and all other nodes as its fallbacks.
-fn list(
+/// Returns the owners of a partition as its primaries, and all other nodes as its fallbacks.
+fn preference_list(
     ids: &[NodeId],
     holders: &[ShareHolder],
     assignment: &Assignment<'_>,
     partition: usize,
 ) -> PreferenceList {
     let owners = assignment.owners(partition);
-    let has_primary =
-        |node: usize| owners.iter().any(|&owner| holders[owner].zone == holders[node].zone);
     let mut others = assignment.ranked(partition);
     others.retain(|node| !owners.contains(node));
-    others.sort_by_key(|&node| has_primary(node));
-    let named = |nodes: &[usize]| nodes.iter().map(|&node| ids[node]).collect();
-    PreferenceList { primaries: named(&owners), fallbacks: named(&others) }
+
+    // Nodes that share a zone with an owner go last. The sort is stable, so both groups stay in the
+    // order of their scores.
+    others
+        .sort_by_key(|&node| owners.iter().any(|&owner| holders[owner].zone == holders[node].zone));
+
+    PreferenceList {
+        primaries: owners.iter().map(|&node| ids[node]).collect(),
+        fallbacks: others.iter().map(|&node| ids[node]).collect(),
+    }
 }
 
 #[cfg(test)]

@@ -1,18 +1,23 @@
-//! The rebalancing from an older layout to the target: which node pulls which partition, and when
-//! the older layout can be retired.
+//! What must move from an older layout to the target, and when the older layout can be retired.
 //!
-//! Shape: `RebalancingStep` has two rings. If the same stores hold a partition under both, every
-//! quorum under one is a quorum under the other, and nothing moves. Otherwise each new holder pulls
-//! the partition from P old ones. The older layout can be retired when, for every partition, F old
-//! holders are fenced and S new ones are synced (see `Numbers`), among them every *receiver*: a new
-//! holder that is no old one.
-//! Also, a majority of its members must be fenced: then the node that retires it
-//! knows every keyspace acknowledged under it.
-//! All this is counted in each replica set. When an area changes, each new set pulls from every old
-//! one.
+//! If the same stores hold a partition under both layouts, every quorum under one is a quorum under
+//! the other, and nothing moves. Otherwise each new holder pulls the partition from P old ones
+//! (`numbers` explains P, F and S). The older layout can be retired when:
+//!
+//! - for every partition, F old holders are *fenced*: they refuse requests that do not know the
+//!   target;
+//! - for every partition, S new holders are *synced*: they have pulled it. So has every *receiver*,
+//!   a new holder that is not an old one, or the partition would be left with fewer copies;
+//! - a majority of its members is fenced. The node that retires it then knows every keyspace that
+//!   was created under it, and so overlooks no partition.
+//!
+//! With regions, all this is counted in each replica set. When the regions of an area change, each
+//! new set pulls from every old one.
+//!
 //! Source: docs/design/layouts.md#rebalancing. A layout is retired as a whole
 //! (docs/decisions/0019).
-//! Invariant: reachability of nodes plays no role here.
+//!
+//! Invariant: it plays no role here which nodes can be reached.
 
 use std::collections::BTreeSet;
 
@@ -43,12 +48,16 @@ pub struct Evidence {
 }
 
 impl Evidence {
-    /// Returns whether `needed` of these nodes satisfy `has`, or all of them that are not gone.
+    /// Returns whether `needed` of these nodes satisfy `has`. If fewer are left because stores were
+    /// lost, all that are left suffice.
     fn suffices(&self, nodes: &[NodeId], needed: usize, has: impl Fn(&NodeId) -> bool) -> bool {
-        let there = nodes.iter().filter(|node| !self.gone.contains(node));
-        let (there, having) = there
-            .fold((0, 0), |(there, having), node| (there + 1, having + usize::from(has(node))));
-        having >= needed.min(there)
+        let mut left_count = 0;
+        let mut having_count = 0;
+        for node in nodes.iter().filter(|node| !self.gone.contains(node)) {
+            left_count += 1;
+            having_count += usize::from(has(node));
+        }
+        having_count >= needed.min(left_count)
     }
 }
 
@@ -56,12 +65,15 @@ impl<'a> RebalancingStep<'a> {
     /// Returns the old sets from which the holders of a new set must pull; none if it does not
     /// move.
     fn sources(self, partition: Partition, new: ReplicaSet<'_>) -> Vec<ReplicaSet<'a>> {
+        // The area is newer than the old layout, so no data was written under that layout.
         if self.from.predates(partition.class, self.to) {
             return Vec::new();
         }
         let old = self.from.own_set(partition, new.region);
         if self.changes_area(partition) {
-            // A coordinator can have another own set now, and `global` another majority.
+            // With other regions, a coordinator may count its quorum in another set than before,
+            // and a `global` request needs another majority of the regions. So each new set needs
+            // the writes of all old ones. `rule` only tells which test may skip this.
             let rule = if old.region == new.region {
                 Rule::StayingRegionsPull
             } else {
@@ -70,6 +82,7 @@ impl<'a> RebalancingStep<'a> {
             return if rule.is_broken() { vec![old] } else { self.from.sets(partition).collect() };
         }
 
+        // A node that is listed with another store has lost its data, so it counts as a new holder.
         let stays = |node: &NodeId| {
             old.primaries.contains(node)
                 && self.from.layout().stores().get(node) == self.to.layout().stores().get(node)
@@ -108,18 +121,27 @@ impl<'a> RebalancingStep<'a> {
         classes: impl IntoIterator<Item = ReplicationClass>,
         evidence: &Evidence,
     ) -> bool {
-        let layout = self.from.layout();
         // If two nodes are given weight 0 at the same time, the target can be empty. Then the older
         // layout stays.
-        !self.to.layout().members().is_empty()
-            && evidence.suffices(layout.members(), layout.majority(), |node| {
-                evidence.fenced.contains(node)
-            })
-            && classes.into_iter().flat_map(partitions).all(|partition| {
-                self.to.sets(partition).all(|new| self.is_done(partition, new, evidence))
-            })
+        if self.to.layout().members().is_empty() {
+            return false;
+        }
+
+        let older = self.from.layout();
+        if !evidence
+            .suffices(older.members(), older.majority(), |node| evidence.fenced.contains(node))
+        {
+            return false;
+        }
+
+        let mut all_partitions = classes.into_iter().flat_map(partitions);
+        all_partitions.all(|partition| {
+            self.to.sets(partition).all(|new| self.is_done(partition, new, evidence))
+        })
     }
 
+    /// Returns whether one replica set of the target no longer needs the older layout for a
+    /// partition.
     fn is_done(&self, partition: Partition, new: ReplicaSet<'_>, evidence: &Evidence) -> bool {
         let holders = &self.from.preference(partition).primaries;
         // Concurrent changes can leave an area without members. Its data must then stay where it
@@ -136,14 +158,16 @@ impl<'a> RebalancingStep<'a> {
         let old = self.from.own_set(partition, new.region);
         let sources = self.sources(partition, new);
         if sources.is_empty() {
-            // Otherwise one absent region would hold up every change in the others.
+            // Nothing moves in this set. In a named region it then needs no fence, or else one
+            // region that is down would hold up every change in the others.
             let is_exempt = !old.region.is_empty() && !Rule::OnlyMovingSetsFence.is_broken();
             return is_exempt || is_fenced(&old);
         }
 
         let is_synced = |node: &NodeId| evidence.synced.contains(&(*node, partition.class));
         let has_received = |node: &NodeId| holders.contains(node) || is_synced(node);
-        // This rule would hide most histories in which S is too small.
+        // A test that lowers S also skips the wait for receivers, which would hide most of the
+        // failures that it looks for.
         let skips_receivers = Rule::EveryReceiver.is_broken() || Rule::Syncs.is_broken();
         let skips_syncs = Rule::AllRegionsSync.is_broken()
             && self.changes_area(partition)
@@ -156,8 +180,11 @@ impl<'a> RebalancingStep<'a> {
 }
 
 impl Ring {
-    /// Returns whether the complete holders of a set are too few to restore another one. If it is
-    /// the only set, all other holders must do, also with W = 1.
+    /// Returns whether a set has too few complete holders to restore one that has lost its data.
+    ///
+    /// A write is only certain to be among P holders. With W = 1 that includes the lost one, so the
+    /// set is short and other regions must help. If there is no other region, all remaining holders
+    /// count as enough.
     pub(crate) fn is_short(
         &self,
         partition: Partition,
@@ -172,8 +199,8 @@ impl Ring {
         set.primaries.iter().filter(|node| is_complete(**node)).count() < needed
     }
 
-    /// Returns the sets from which a holder catches up, each with the number of its other holders
-    /// that are needed: the holder's own set, and all others if that one `is_short`.
+    /// Returns the sets from which a holder catches up, each with the number of holders that it
+    /// must pull from. That is its own set, and all others too if its own `is_short`.
     pub(crate) fn recovery_sources(
         &self,
         partition: Partition,
@@ -182,6 +209,8 @@ impl Ring {
     ) -> Vec<(ReplicaSet<'_>, usize)> {
         let (mut own, mut far): (Vec<_>, Vec<_>) =
             self.sets(partition).partition(|set| set.primaries.contains(&node));
+
+        // Unless a test has broken a rule, this only clears `far` if the own set is not short.
         let needs_own = if is_short { Rule::RefillsWithRemains } else { Rule::CatchesUpInRegion };
         if needs_own.is_broken() && !far.is_empty() {
             own.clear();
@@ -190,8 +219,10 @@ impl Ring {
         } else if Rule::RefillsFromAllRegions.is_broken() {
             far.truncate(1);
         }
+
         let own = own.into_iter().map(|set| (set, set.numbers.pulls_of_others()));
-        own.chain(far.into_iter().map(|set| (set, set.numbers.pulls()))).collect()
+        let far = far.into_iter().map(|set| (set, set.numbers.pulls()));
+        own.chain(far).collect()
     }
 }
 

@@ -1,15 +1,22 @@
-//! Rendezvous scores: the preference of a node for each partition.
+//! Rendezvous scores: how much each partition prefers a node.
 //!
-//! Shape: for each partition index a node has the hash blake3(node, index). The hash is replaced by
-//! its rank among all Q hashes of the node: the k-th smallest moves into the k-th of Q equal parts
-//! of [0, 1) and gives u. The score is log2(-log2(u) / weight), and lower is better. So a node wins
-//! with a probability proportional to its weight (the base of the logarithm does not matter). The
-//! ranks do not change that, but spread the wins of each node evenly: loads differ less, fewer
-//! nodes are full, and a join moves less data.
+//! In rendezvous hashing, each pair of node and partition draws a number u in [0, 1) from a hash,
+//! and the partition goes to the nodes with the best draws. A node that joins takes the partitions
+//! that it wins, and nothing else moves. Two refinements are added:
+//!
+//! - *Weights.* The score is log2(-log2(u) / weight), and lower is better. A node then wins with a
+//!   probability in proportion to its weight.
+//! - *Even draws.* With only 256 draws, chance gives some nodes many more good ones than others. So
+//!   a node's hashes are sorted, and the k-th smallest is moved into the k-th of 256 equal parts of
+//!   [0, 1). The probabilities stay the same, but loads differ less, and a join moves less data.
+//!
 //! Units: logarithms in fixed point with `FRACTION_BITS` fractional bits. Only integers are used,
-//! no maths library, so every platform ranks alike. Source: Schindelhauer & Schomaker 2005
-//! (weighted rendezvous); McKay, Beckman & Conover 1979 (one draw from each of equal parts);
-//! docs/decisions/0013. Invariant: a node's scores depend on nothing but itself.
+//! because floating-point libraries can round differently, and all nodes must rank alike.
+//!
+//! Source: Schindelhauer & Schomaker 2005 (weighted rendezvous); McKay, Beckman & Conover 1979 (one
+//! draw from each of equal parts); docs/decisions/0013.
+//!
+//! Invariant: a node's scores do not depend on any other node.
 
 use shoal_protocol::id::NodeId;
 
@@ -26,6 +33,7 @@ impl Score {
         hashes.sort_unstable();
         let mut scores = vec![Self(0); hashes.len()];
         for (&(hash, index), rank) in hashes.iter().zip(0u128..) {
+            // u = (rank + hash / 2^64) / partitions, with 64 fractional bits.
             let even = (rank << 64 | u128::from(hash)) / u128::from(partitions_count);
             scores[index] = Self::of_uniform(even as u64, weight);
         }
@@ -34,6 +42,8 @@ impl Score {
 
     /// Computes the score for u = uniform / 2^64.
     fn of_uniform(uniform: u64, weight: u32) -> Self {
+        // -log2(u) = 64 - log2(uniform). `draw` is in fixed point, so its logarithm is too large by
+        // a constant, which does not change the order of scores.
         let draw = (64 << FRACTION_BITS) - log2(uniform.max(1));
         Self(log2(draw).cast_signed() - log2(u64::from(weight.max(1))).cast_signed())
     }
@@ -62,8 +72,8 @@ fn log2(number: u64) -> u64 {
     log
 }
 
-/// Precision of scores. Two scores of a million are equal to 40 bits in one of two million maps;
-/// then the id decides.
+/// Precision of scores. At 40 bits two scores are hardly ever equal; if they are, the id of the
+/// node decides.
 const FRACTION_BITS: u32 = 40;
 
 #[cfg(test)]

@@ -1,11 +1,18 @@
-//! Replica sets: the holders of a partition among which quorums are counted.
+//! Replica sets: the holders of a partition among which a quorum is counted.
 //!
-//! Shape: a class has one set in each region of its area, placed on that region's members alone. A
-//! *spread* class has one set over the area's consistent regions, which take the place of zones.
-//! A region without members counts as unlisted.
+//! Without regions, a partition has one set: its N primaries. With regions there are two cases:
+//!
+//! - A keyspace whose replicas merge has one set of N in each region of its area. Each is placed on
+//!   that region's members alone, so that a quorum needs no other region.
+//! - A consistent keyspace needs a single majority. Its class is *spread*: it has one set of N
+//!   across the regions, which take the place of zones in the placement.
+//!
+//! A region without members is left out.
+//!
 //! Source: docs/design/regions.md#placement.
-//! Invariants: there is at least one set, which is empty only if the area has no members; sets
-//! share no node.
+//!
+//! Invariants: there is at least one set, which is empty only if the area has no members. No node
+//! is in two sets of a partition.
 
 use std::sync::OnceLock;
 
@@ -14,7 +21,7 @@ use shoal_protocol::layout::{Intent, NodeRole};
 
 use super::{Numbers, Placement, REPLICAS_MAX};
 
-/// The holders of one partition among which N, R, W, P, F and S are counted.
+/// The holders of one partition among which a quorum is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaSet<'a> {
     /// For a spread class, the first region of the area.
@@ -44,6 +51,8 @@ impl AreaRing {
         };
         let mut regions: Vec<_> = regions.iter().map(with_members).collect();
         regions.retain(|(_, members)| !members.nodes.is_empty());
+
+        // Callers rely on one set, so an area without members gets an empty region without a name.
         if regions.is_empty() {
             regions.push(Default::default());
         }
@@ -54,26 +63,39 @@ impl AreaRing {
         self.regions.iter().map(|(region, _)| region.as_str())
     }
 
-    /// Returns the preference lists, which have one set after the other.
+    /// Returns the preference lists. In each, the primaries of one set follow those of the set
+    /// before, and so do the fallbacks.
     pub(super) fn placement(&self, class: ReplicationClass) -> &Placement {
         let class = ReplicationClass { n: class.n.min(REPLICAS_MAX), ..class };
-        let spans = class.is_spread && self.regions.len() > 1;
-        self.tables[usize::from(spans)][usize::from(class.n)].get_or_init(|| {
-            let place = |members: &Intent| Placement::compute(members, class, PARTITIONS_COUNT);
-            let members = self.regions.iter().map(|(_, members)| members);
-            if spans {
-                let nodes = members.flat_map(|members| &members.nodes);
-                let zoned = nodes.map(|(&node, role)| {
-                    (node, NodeRole { zone: role.region.clone(), ..role.clone() })
-                });
-                place(&Intent::of(zoned.collect()))
+        let spans_regions = class.is_spread && self.regions.len() > 1;
+        self.tables[usize::from(spans_regions)][usize::from(class.n)].get_or_init(|| {
+            if spans_regions {
+                self.place_across_regions(class)
             } else {
-                members
-                    .map(place)
-                    .reduce(Placement::followed_by)
-                    .expect("there is at least one region")
+                self.place_in_each_region(class)
             }
         })
+    }
+
+    /// Places N replicas in each region.
+    fn place_in_each_region(&self, class: ReplicationClass) -> Placement {
+        self.regions
+            .iter()
+            .map(|(_, members)| Placement::compute(members, class, PARTITIONS_COUNT))
+            .reduce(Placement::followed_by)
+            .expect("there is at least one region")
+    }
+
+    /// Places N replicas in all regions together. Treating each region as a zone spreads them
+    /// evenly.
+    fn place_across_regions(&self, class: ReplicationClass) -> Placement {
+        let mut nodes = Vec::new();
+        for (_, members) in &self.regions {
+            for (&node, role) in &members.nodes {
+                nodes.push((node, NodeRole { zone: role.region.clone(), ..role.clone() }));
+            }
+        }
+        Placement::compute(&Intent::of(nodes.into_iter().collect()), class, PARTITIONS_COUNT)
     }
 
     /// Divides the preference list of a partition into its sets.
@@ -86,22 +108,20 @@ impl AreaRing {
         let list = self.placement(class).preference(index);
         let (mut primaries, mut fallbacks) =
             list.map(|list| (&list.primaries[..], &list.fallbacks[..])).unwrap_or_default();
-        self.regions.chunks(if class.is_spread { self.regions.len() } else { 1 }).map(
-            move |regions| {
-                let members_count: usize =
-                    regions.iter().map(|(_, members)| members.nodes.len()).sum();
-                let numbers = Numbers::of(class, members_count);
-                let owners_count = usize::from(numbers.n);
-                ReplicaSet {
-                    region: &regions[0].0,
-                    primaries: primaries.split_off(..owners_count).unwrap_or_default(),
-                    fallbacks: fallbacks
-                        .split_off(..members_count - owners_count)
-                        .unwrap_or_default(),
-                    numbers,
-                }
-            },
-        )
+
+        // Each set takes its nodes from the front of what the earlier sets have left.
+        let regions_per_set = if class.is_spread { self.regions.len() } else { 1 };
+        self.regions.chunks(regions_per_set).map(move |regions| {
+            let members_count: usize = regions.iter().map(|(_, members)| members.nodes.len()).sum();
+            let numbers = Numbers::of(class, members_count);
+            let owners_count = usize::from(numbers.n);
+            ReplicaSet {
+                region: &regions[0].0,
+                primaries: primaries.split_off(..owners_count).unwrap_or_default(),
+                fallbacks: fallbacks.split_off(..members_count - owners_count).unwrap_or_default(),
+                numbers,
+            }
+        })
     }
 }
 

@@ -1,7 +1,11 @@
-//! The rings of all active layouts. During rebalancing, a request needs its quorum in each of them.
+//! The rings of all active layouts.
 //!
-//! Shape: the ring of the target layout, then those of the older ones.
-//! Source: docs/design/layouts.md#rebalancing. Invariant: there is at least one.
+//! Usually one layout is active. After a node has joined or left, the new layout (the *target*) and
+//! the older ones are active together until the data has moved. Meanwhile a request needs its
+//! quorum in each of them: the new holders do not have all old writes yet, and the old ones may
+//! miss new writes.
+//!
+//! Source: docs/design/layouts.md#rebalancing. Invariant: there is at least one ring.
 
 use shoal_protocol::id::{LayoutId, NodeId, Partition};
 use shoal_protocol::layout::Layout;
@@ -19,10 +23,12 @@ impl Rings {
     /// tables that `known` has already computed are reused.
     #[must_use]
     pub fn new(layouts: &[Layout], known: Option<&Self>) -> Option<Self> {
-        let known =
-            |layout: &Layout| known?.iter().find(|ring| ring.layout().id() == layout.id()).cloned();
-        let ring = |layout: &Layout| known(layout).unwrap_or_else(|| Ring::new(layout.clone()));
-        let mut rings: Vec<Ring> = layouts.iter().map(ring).collect();
+        let mut rings = Vec::new();
+        for layout in layouts {
+            let reused =
+                known.and_then(|known| known.iter().find(|ring| ring.layout().id() == layout.id()));
+            rings.push(reused.cloned().unwrap_or_else(|| Ring::new(layout.clone())));
+        }
         let (target, older) = rings.split_first_mut()?;
         for ring in older {
             ring.adopt_new_areas(target);
@@ -71,6 +77,7 @@ impl Rings {
     /// Like `owners`, without allocating.
     pub fn each_owner(&self, partition: Partition) -> impl Iterator<Item = NodeId> {
         self.rings.iter().enumerate().flat_map(move |(at, ring)| {
+            // A node that owns the partition under several layouts is listed only for the first.
             let is_new = move |node: &&NodeId| {
                 !self.rings[..at]
                     .iter()

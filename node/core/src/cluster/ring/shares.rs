@@ -1,12 +1,16 @@
 //! Fair shares: how many replicas each node should hold, given weights and zones.
 //!
-//! Shape: shares grow together in proportion to the weights. A node that holds every partition
-//! stops growing, and so do the nodes of a full zone; the others continue.
-//! Units: slots (one replica of one partition), in fixed point with 64 fractional bits.
-//! A zone holds at most `zone_cap` replicas of one partition: ceil(n / zones), or more if some
-//! zones have too few nodes.
-//! Source: docs/design/layouts.md#placement. Invariant: shares sum to n x partitions, less
-//! rounding.
+//! A *slot* is one replica of one partition. Ideally each node gets slots in proportion to its
+//! weight. But a node can hold a partition only once, and a zone may hold at most `zone_cap`
+//! replicas of it. So the shares are found by *water-filling*: all of them grow together, in
+//! proportion to the weights. A node stops when it holds every partition, or when its zone is full.
+//! The others go on until all slots are given out.
+//!
+//! Units: slots, in fixed point with 64 fractional bits.
+//!
+//! Source: docs/design/layouts.md#placement.
+//!
+//! Invariant: the shares add up to N times the number of partitions, apart from rounding.
 
 /// A node of the layout, as input for shares.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +67,8 @@ impl RingShares {
     }
 }
 
+/// Returns the most replicas of one partition that a zone may hold: an even part, or more if other
+/// zones have too few nodes for theirs.
 fn zone_cap(holders: &[ShareHolder], zones_count: usize, replicas: usize) -> usize {
     let mut sizes = vec![0; zones_count];
     for holder in holders {
@@ -75,37 +81,33 @@ fn zone_cap(holders: &[ShareHolder], zones_count: usize, replicas: usize) -> usi
     cap
 }
 
-/// Grows all shares in proportion to the weights. Full nodes and the nodes of full zones stop
-/// growing.
+/// Returns the fair share of each node, by water-filling. The *level* is the number of slots for
+/// each unit of weight.
 fn fill(holders: &[ShareHolder], zone_max: &[u128], node_max: u128, total: u128) -> Vec<u128> {
+    // A node has `None` while its share still grows.
     let mut fair: Vec<Option<u128>> = vec![None; holders.len()];
     while fair.iter().any(Option::is_none) {
-        // The slots of nodes that have stopped growing, and the weight of the others: in one zone,
-        // or in total.
-        let open = |zone: Option<usize>| {
-            let inside = |&(_, h): &(usize, &ShareHolder)| zone.is_none_or(|z| h.zone == z);
-            let mut taken = 0;
-            let mut weight = 0;
-            for (i, holder) in holders.iter().enumerate().filter(inside) {
-                match fair[i] {
-                    Some(share) => taken += share,
-                    None => weight += u128::from(holder.weight),
-                }
+        // The level can rise until all slots are given out, unless a zone or a node is full before
+        // that.
+        let mut level = level_at_limit(holders, &fair, None, total).expect("a share still grows");
+        let mut full = None;
+        for (zone, &max) in zone_max.iter().enumerate() {
+            if let Some(zone_level) = level_at_limit(holders, &fair, Some(zone), max)
+                && zone_level < level
+            {
+                level = zone_level;
+                full = Some(Full::Zone(zone));
             }
-            (taken, weight)
-        };
+        }
+        for (node, holder) in holders.iter().enumerate() {
+            let node_level = node_max / u128::from(holder.weight);
+            if fair[node].is_none() && node_level < level {
+                level = node_level;
+                full = Some(Full::Node(node));
+            }
+        }
 
-        let level = |max: u128, (taken, weight): (u128, u128)| max.saturating_sub(taken) / weight;
-        let overall = (level(total, open(None)), None);
-        let zones = zone_max.iter().enumerate().filter(|&(z, _)| open(Some(z)).1 > 0);
-        let zones = zones.map(|(z, &max)| (level(max, open(Some(z))), Some(Full::Zone(z))));
-        let nodes = holders.iter().enumerate().filter(|&(i, _)| fair[i].is_none());
-        let nodes = nodes.map(|(i, h)| (node_max / u128::from(h.weight), Some(Full::Node(i))));
-
-        // All shares grow until the next node or zone is full, or until all slots are given out.
-        let (rise, full) = zones
-            .chain(nodes)
-            .fold(overall, |least, next| if next.0 < least.0 { next } else { least });
+        // Fix the shares that cannot grow beyond this level.
         for (i, holder) in holders.iter().enumerate() {
             let stops = match full {
                 None => true,
@@ -113,11 +115,33 @@ fn fill(holders: &[ShareHolder], zone_max: &[u128], node_max: u128, total: u128)
                 Some(Full::Node(node)) => i == node,
             };
             if stops && fair[i].is_none() {
-                fair[i] = Some((rise * u128::from(holder.weight)).min(node_max));
+                fair[i] = Some((level * u128::from(holder.weight)).min(node_max));
             }
         }
     }
     fair.into_iter().flatten().collect()
+}
+
+/// Returns the level at which the nodes of a zone, or all nodes, have `limit` slots together;
+/// `None` if none of them still grows.
+fn level_at_limit(
+    holders: &[ShareHolder],
+    fair: &[Option<u128>],
+    zone: Option<usize>,
+    limit: u128,
+) -> Option<u128> {
+    let mut fixed_slots = 0;
+    let mut growing_weight = 0;
+    for (holder, share) in holders.iter().zip(fair) {
+        if zone.is_some_and(|zone| holder.zone != zone) {
+            continue;
+        }
+        match share {
+            Some(share) => fixed_slots += *share,
+            None => growing_weight += u128::from(holder.weight),
+        }
+    }
+    limit.saturating_sub(fixed_slots).checked_div(growing_weight)
 }
 
 /// The node or zone that becomes full next.
@@ -127,6 +151,7 @@ enum Full {
     Node(usize),
 }
 
+/// Converts whole slots to fixed point.
 const fn fixed(slots: usize) -> u128 {
     (slots as u128) << 64
 }

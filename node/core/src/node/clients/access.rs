@@ -70,8 +70,8 @@ impl Principal {
     pub fn check_rights(&self, request: &ClientRequest) -> Result<(), RequestError> {
         let rights = &self.rights;
         match request {
-            // Users and anonymous callers are untrusted. These requests describe the nodes, and
-            // most load them all.
+            // Callers whose rights come from the policy are end users or anonymous, and so are not
+            // trusted. These requests reveal the nodes, and most of them make all nodes work.
             ClientRequest::Cluster(
                 ClusterRequest::Status
                 | ClusterRequest::Explain { .. }
@@ -93,7 +93,8 @@ impl Principal {
                     if rights.reach(name) {
                         Ok(())
                     } else if rights.is_anonymous() {
-                        // The lookup may precede a write.
+                        // A client asks this before it writes, too. The error tells it that logging
+                        // in may help.
                         Err(RequestError::token_needed())
                     } else {
                         rights.check(Right::Read, name, None)
@@ -122,17 +123,18 @@ impl Principal {
                 ClusterRequest::PauseTransactions { keyspaces, .. } => {
                     keyspaces.iter().try_for_each(|name| rights.check(Right::Read, name, None))
                 }
-                // Every client needs some of these to find its way. `Explain` is about data, and is
-                // checked later.
+                // Every client needs the routes and the status to choose a node. `Explain` is about
+                // data, and is checked later.
                 ClusterRequest::Routes { .. }
                 | ClusterRequest::Status
                 | ClusterRequest::Explain { .. } => Ok(()),
             },
             ClientRequest::Access(AccessRequest::Caller) => Ok(()),
-            // A backup needs it, and it holds no secret.
+            // A backup includes the policy, which holds no secret.
             ClientRequest::Access(AccessRequest::Policy) => rights.check_everywhere(Right::Read),
             ClientRequest::Access(AccessRequest::Group(_)) if rights.user().is_some() => Ok(()),
-            // Such a caller could read or forge the rows of groups in any case.
+            // A service may manage groups if it may use their keyspace. With that right, it could
+            // read or forge the rows of groups in any case.
             ClientRequest::Access(AccessRequest::Group(request)) if !rights.is_anonymous() => {
                 let access =
                     KeyspaceName::new(ACCESS_KEYSPACE).expect("the constant is a valid name");
@@ -194,8 +196,8 @@ impl Node {
 
     /// Checks that this node knows all credentials, so that it can refuse an unknown one. For this
     /// a majority of the members must have told it their cluster metadata since the process
-    /// started. Otherwise a node that is new, was away or was wiped would refuse valid tokens, and
-    /// clients would give up.
+    /// started. Otherwise a node that is new, was offline or was wiped would refuse valid tokens,
+    /// and clients would give up.
     ///
     /// # Errors
     /// `not_serving`: the client can try again, here or at another node.
@@ -203,7 +205,8 @@ impl Node {
         self.check_majority(|node| self.cluster.metadata.has_met(node))
     }
 
-    /// Checks also that this node was not cut off since. It would miss the tokens of that time.
+    /// Like `knows_credentials`, but a member only counts if this node has heard from it since it
+    /// last seemed down. A node that was cut off lacks the tokens that were created meanwhile.
     ///
     /// # Errors
     /// As for `knows_credentials`.
@@ -212,6 +215,7 @@ impl Node {
         self.check_majority(|node| metadata.has_met(node) && metadata.is_in_touch(node))
     }
 
+    /// Checks that `has_heard` holds for a majority of the members. This node always counts.
     fn check_majority(&self, has_heard: impl Fn(NodeId) -> bool) -> Result<(), RequestError> {
         let Some(target) = self.cluster.metadata.target() else { return Err(self.not_serving()) };
         let is_heard = |node: &&NodeId| **node == self.config.node || has_heard(**node);
@@ -227,20 +231,26 @@ impl Node {
     ///
     /// # Errors
     /// `unauthenticated`: the token has expired, or it or its signing key was revoked.
-    /// `not_serving`: the rights are from an earlier policy, and the same token may do on a new
-    /// connection.
+    /// `not_serving`: the rights are from an earlier policy, and the same token may be accepted on
+    /// a new connection.
     pub fn check_proof(&self, now: Now, principal: &Principal) -> Result<(), RequestError> {
         let outdated = |reason: &str| Err(RequestError::Unauthenticated { reason: reason.into() });
         if principal.expires_at.is_some_and(|end| end <= now.wall) {
             return outdated("the token has expired");
         }
-        if principal.rights.policy().is_some_and(|policy| {
-            !std::ptr::eq(policy, &**self.policy()) && *policy != **self.policy()
-        }) {
+
+        // Comparing the pointers first saves comparing the whole policy for each request.
+        let current = &**self.policy();
+        if let Some(policy) = principal.rights.policy()
+            && !std::ptr::eq(policy, current)
+            && policy != current
+        {
             return Err(RequestError::NotServing {
                 reason: "the policy has changed: connect again".into(),
             });
         }
+
+        // An id that is not a registered credential can still be the key of a login provider.
         if let Some(id) = principal.credential.filter(|id| self.credential(*id).is_none()) {
             self.cluster
                 .issuers
@@ -251,7 +261,7 @@ impl Node {
     }
 
     /// Checks a caller's token, and its rights for a request that is not about data.
-    pub(crate) fn permit(
+    pub(crate) fn authorize(
         &self,
         now: Now,
         principal: &Principal,

@@ -1,9 +1,11 @@
-//! Requests that change keyspaces, layouts or credentials. A change is passed to the cluster
-//! metadata, and the client gets its response when the state has accepted or refused it. Requests
-//! to show or list keyspaces are served at once.
+//! Requests about keyspaces, layouts and access.
+//!
+//! A request that only shows something is served at once from this node's copy of the cluster
+//! metadata. A change is passed to the metadata, and the client gets its response when a majority
+//! of the members has stored the change, or when it was refused.
 
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{ClientResponse, KeyspaceRequest};
+use shoal_protocol::client::{AccessRequest, ClientResponse, KeyspaceRequest};
 use shoal_protocol::cluster::LayoutChange;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::time::Now;
@@ -11,14 +13,16 @@ use shoal_protocol::time::Now;
 use crate::cluster::metadata::{
     IntentCall, IntentCommand, KeyspaceCall, KeyspaceCommand, MetadataInput,
 };
-use crate::coordinator::Call;
+use crate::coordinator::{Call, GroupCall};
 use crate::node::clients::{self, WaitingClient};
 use crate::node::peers::calls::Owner;
+use crate::node::step::StepContext;
 use crate::node::wiring::indexes::IndexClient;
 use crate::node::wiring::metadata::Report;
 use crate::node::{ClientTag, Effect, Node};
 
 impl Node {
+    /// Carries out an admitted request about keyspaces.
     pub(crate) fn manage_keyspaces(
         &mut self,
         now: Now,
@@ -47,6 +51,7 @@ impl Node {
             }
         };
 
+        // Remember the client until `MetadataEffect::Verdict` names this request.
         let request = self.routing.calls.fresh(Owner::Metadata);
         self.routing.metadata_calls.changes.insert(request, tag);
         self.notify_metadata(
@@ -54,6 +59,47 @@ impl Node {
             MetadataInput::Change(KeyspaceCall { request, deadline, command }),
             out,
         );
+    }
+
+    /// Carries out an admitted request about credentials, the policy or groups.
+    pub(super) fn manage_access(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        tag: ClientTag,
+        call: Call<AccessRequest>,
+    ) {
+        let (client, request) = call.split();
+        let waiting = WaitingClient { tag, deadline: client.deadline };
+        let command = match request {
+            AccessRequest::Add(credential) => IntentCommand::Register(credential),
+            AccessRequest::Revoke { id } => IntentCommand::Revoke(id),
+            AccessRequest::SetPolicy(json) => IntentCommand::SetPolicy(json),
+            AccessRequest::SetLimits { name, change } => IntentCommand::SetLimits(name, change),
+
+            AccessRequest::List => {
+                return clients::respond(tag, Ok(self.credentials_report()), cx.out);
+            }
+            AccessRequest::Policy => {
+                return clients::respond(tag, Ok(self.policy_report()), cx.out);
+            }
+            AccessRequest::Limits => {
+                return clients::respond(tag, Ok(self.limits_report()), cx.out);
+            }
+            AccessRequest::Caller => {
+                let caller = ClientResponse::Caller(Box::new(client.rights.describe()));
+                return clients::respond(tag, Ok(caller), cx.out);
+            }
+
+            // Groups are not part of the cluster metadata, but rows of a consistent keyspace.
+            AccessRequest::Group(request) => {
+                let call =
+                    client.with(GroupCall { request: *request, policy: self.policy().clone() });
+                return self.run_coordinator(cx, |coordinator, view, effects| {
+                    coordinator.start_group(view, tag, call, effects)
+                });
+            }
+        };
+        self.submit_intent(cx.now, waiting, command, cx.out);
     }
 
     /// Describes a keyspace to a client.
@@ -88,13 +134,13 @@ impl Node {
         };
         match command {
             Err(error) => clients::respond(client.tag, Err(error), out),
-            Ok(command) => self.intend(now, client, command, out),
+            Ok(command) => self.submit_intent(now, client, command, out),
         }
     }
 
-    /// Passes a command to the cluster metadata. The client gets its response when the state has
-    /// accepted or refused it.
-    pub(crate) fn intend(
+    /// Passes an operator's command to the cluster metadata. The client gets its response when a
+    /// majority has stored the change, or when it was refused.
+    pub(crate) fn submit_intent(
         &mut self,
         now: Now,
         client: WaitingClient,
@@ -103,6 +149,9 @@ impl Node {
     ) {
         let WaitingClient { tag, deadline } = client;
         let request = self.routing.calls.fresh(Owner::Metadata);
+
+        // The response shows the state after the change, so only the function that builds it is
+        // chosen now.
         let report: Report = match command {
             IntentCommand::SetLimits(..) => Self::limits_report,
             IntentCommand::SetPolicy(_) => Self::policy_report,

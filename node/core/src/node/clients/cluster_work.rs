@@ -83,9 +83,10 @@ const KEYSPACE_CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 /// their memtables.
 const WEIGHING_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two of its requests for a report about all partitions or members. Guess: enough for
-/// ten consoles.
+/// ten consoles. A longer time would refuse ordinary monitoring; a shorter one would let a reader
+/// keep all nodes busy.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
-/// Such a client can make the requests of this time at once.
+/// Such a client can save up its allowance for this long, and then use it at once.
 const BURST: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

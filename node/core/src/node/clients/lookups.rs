@@ -1,18 +1,24 @@
-//! Looks up keyspaces that this node does not know, before it reports that they do not exist.
+//! Asks the other nodes about a keyspace that this node does not know, before it tells a client
+//! that the keyspace does not exist.
 //!
-//! Shape: a request that names such a keyspace waits, while all reachable nodes are asked to
-//! compare their cluster metadata with this node's. A node that has another state sends it. The
-//! request continues once the keyspace is known, or once enough members of the layout have
-//! responded and their news is durable here. One *round* of peer requests serves all requests that
-//! came before it. Later requests wait for the next round, because a response may be older than the
-//! keyspace that they name. So the cost does not depend on the number of requests.
+//! A client may create a keyspace at n1 and use it at n2 a moment later, before n2 has heard of it.
+//! So the request waits at n2, which asks all reachable nodes to compare their cluster metadata
+//! with its own. The request continues as soon as the keyspace is known, or when enough members
+//! have responded to show that there is none:
 //!
-//! For a name, a majority is enough, because a majority stores every acknowledged keyspace. For an
-//! id, all members must respond: some node has shown the keyspace to the client, and may be the
-//! only one that knows it yet. Members that are catching up do not count, because they may have
-//! lost it. If too few members can be asked, the response is `unavailable`.
-//! Bound: these requests count as requests in flight. Invariant: each is served once, at its
-//! deadline at the latest.
+//! - For a name, a majority is enough, because a majority stores every acknowledged keyspace.
+//! - For an id, all members must respond. Some node has shown that id to the client, and may be the
+//!   only one that knows it yet.
+//!
+//! Members that are catching up do not count, because they may have lost the keyspace. If too few
+//! members respond, the client gets `unavailable`.
+//!
+//! One *round* of comparisons serves all requests that arrived before it, so the cost does not grow
+//! with their number. Later requests wait for the next round, because a response of the current one
+//! may be older than the keyspace that they name.
+//!
+//! Invariants: a waiting request counts as in flight. It is served once, at its deadline at the
+//! latest.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -63,11 +69,18 @@ struct LookupRound {
     /// Peer requests that have no response yet.
     waiting: SortedMap<RequestId, NodeId>,
     /// Nodes that had the same cluster metadata as this node, or have sent theirs.
-    heard: BTreeSet<NodeId>,
+    responders: BTreeSet<NodeId>,
     /// The end of the round. No request waits for a node's response beyond it.
     until: Instant,
     /// When the requests of the round must be looked at again, even if nothing happens.
     look_at: Instant,
+}
+
+impl LookupRound {
+    /// Returns whether all nodes have responded, or the time is up.
+    fn is_over(&self, now: Instant) -> bool {
+        self.waiting.is_empty() || self.until <= now
+    }
 }
 
 /// The responses of a round, compared with those that are needed.
@@ -99,17 +112,17 @@ impl Lookups {
         }
     }
 
-    /// Notes a response. Returns whether it belongs to one of these peer requests. `heard` tells
-    /// whether the state of `from` is known now.
-    fn on_response(&mut self, from: NodeId, request_id: RequestId, heard: bool) -> bool {
+    /// Notes a response. Returns whether it belongs to one of these peer requests. `is_heard` tells
+    /// whether this node now knows the metadata of `from`.
+    fn on_response(&mut self, from: NodeId, request_id: RequestId, is_heard: bool) -> bool {
         let Some(round) =
             self.round.as_mut().filter(|round| round.waiting.get(&request_id) == Some(&from))
         else {
             return false;
         };
         round.waiting.remove(&request_id);
-        if heard {
-            round.heard.insert(from);
+        if is_heard {
+            round.responders.insert(from);
         }
         true
     }
@@ -123,7 +136,7 @@ impl Lookups {
 
 impl Node {
     /// Returns whether a request names a keyspace that this node does not know.
-    pub(crate) fn names_unknown(&self, request: &ClientRequest) -> bool {
+    pub(crate) fn names_unknown_keyspace(&self, request: &ClientRequest) -> bool {
         match request {
             ClientRequest::Data(request) => !self.knows(request.subject().keyspace),
             ClientRequest::Batch(items) => {
@@ -191,9 +204,9 @@ impl Node {
             waiting.insert(id, to);
             out.push(self.call(to, id, ROUND_MAX, self.compare_metadata_request(fingerprint)));
         }
-        let heard = BTreeSet::from([self.config.node]);
+        let responders = BTreeSet::from([self.config.node]);
         let until = now.instant + ROUND_MAX;
-        self.lookups.round = Some(LookupRound { waiting, heard, until, look_at: until });
+        self.lookups.round = Some(LookupRound { waiting, responders, until, look_at: until });
     }
 
     /// Continues without a node that cannot be reached any more.
@@ -227,15 +240,17 @@ impl Node {
     pub(crate) fn advance_lookups(&mut self, now: Now, out: &mut Vec<Effect>) {
         loop {
             self.resolve_lookups(now, out);
-            let is_over =
-                |round: &LookupRound| round.waiting.is_empty() || round.until <= now.instant;
-            if !self.lookups.open.is_empty() && !self.lookups.round.as_ref().is_none_or(is_over) {
-                return;
+
+            // Requests that are left wait for further responses, or for those that have arrived to
+            // become durable.
+            if !self.lookups.open.is_empty() {
+                let is_over =
+                    self.lookups.round.as_ref().is_none_or(|round| round.is_over(now.instant));
+                if !is_over || !self.cluster.metadata.is_settled() {
+                    return;
+                }
             }
-            // The last responses of a round may still have to become durable.
-            if !self.lookups.open.is_empty() && !self.cluster.metadata.is_settled() {
-                return;
-            }
+
             self.lookups.round = None;
             if self.lookups.next.is_empty() {
                 return;
@@ -244,12 +259,16 @@ impl Node {
         }
     }
 
+    /// Continues or refuses each waiting request whose outcome is known now.
     fn resolve_lookups(&mut self, now: Now, out: &mut Vec<Effect>) {
         let Some(round) = &self.lookups.round else { return };
-        let is_over = round.waiting.is_empty() || round.until <= now.instant;
+        let is_over = round.is_over(now.instant);
         let until = round.until;
-        let for_name = self.heard(round, |ring| ring.layout().majority());
-        let for_id = self.heard(round, |ring| ring.layout().members().len());
+        let for_name = self.count_responses(round, |ring| ring.layout().majority());
+        let for_id = self.count_responses(round, |ring| ring.layout().members().len());
+
+        // A keyspace becomes visible only when the metadata that has brought it is durable here.
+        // Until then, no conclusion may be drawn from its absence.
         let is_settled = self.cluster.metadata.is_settled();
 
         // After the end of the round, its requests wait for the cluster metadata to become durable,
@@ -258,13 +277,16 @@ impl Node {
         for lookup in std::mem::take(&mut self.lookups.open) {
             let ResponseCount { replied, needed } =
                 if lookup.is_for_name() { for_name } else { for_id };
-            if !self.names_unknown(&lookup.call.request) || (is_settled && replied >= needed) {
-                // A batch has counted as one request so far, and now becomes one for each of its
-                // items.
+            if !self.names_unknown_keyspace(&lookup.call.request)
+                || (is_settled && replied >= needed)
+            {
+                // The keyspace is known now, or certainly absent; the next step reports that. The
+                // limit is checked again, because a batch has counted as one request so far, and
+                // now becomes one for each of its items.
                 match self.check_requests_count(&lookup.call.account) {
                     Ok(()) => {
                         let mut cx = self.begin_step(now, out);
-                        self.begin(&mut cx, lookup.tag, lookup.call);
+                        self.start_request(&mut cx, lookup.tag, lookup.call);
                         self.end_step(cx);
                     }
                     Err(error) => clients::respond(lookup.tag, Err(error), out),
@@ -303,25 +325,35 @@ impl Node {
     }
 
     /// Returns how many members have responded and how many must, in the active layout that lacks
-    /// most responses. Members that are catching up do not count, because they may have lost the
-    /// keyspace.
-    fn heard(&self, round: &LookupRound, needed: impl Fn(&Ring) -> usize) -> ResponseCount {
-        let saturating_u8 = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
-        let count = |ring: &Ring| {
+    /// most responses.
+    fn count_responses(
+        &self,
+        round: &LookupRound,
+        needed: impl Fn(&Ring) -> usize,
+    ) -> ResponseCount {
+        let count_in = |ring: &Ring| {
+            // A member that is catching up may have lost the keyspace.
             let counts = |node: &&NodeId| {
                 ring.layout().lists(**node) && !self.cluster.replaced.contains_key(*node)
             };
-            (round.heard.iter().filter(counts).count(), needed(ring))
+            (round.responders.iter().filter(counts).count(), needed(ring))
         };
-        let missing = |(heard, needed): &(usize, usize)| needed.saturating_sub(*heard);
-        let furthest =
-            self.cluster.rings.iter().flat_map(|rings| rings.iter()).map(count).max_by_key(missing);
-        furthest.map_or(ResponseCount { replied: 0, needed: u8::MAX }, |(heard, needed)| {
-            ResponseCount { replied: saturating_u8(heard), needed: saturating_u8(needed) }
-        })
+        let rings = self.cluster.rings.iter().flat_map(|rings| rings.iter());
+        let worst =
+            rings.map(count_in).max_by_key(|(replied, needed)| needed.saturating_sub(*replied));
+
+        // Without a layout, no number of responses is enough.
+        let Some((replied, needed)) = worst else {
+            return ResponseCount { replied: 0, needed: u8::MAX };
+        };
+        ResponseCount {
+            replied: u8::try_from(replied).unwrap_or(u8::MAX),
+            needed: u8::try_from(needed).unwrap_or(u8::MAX),
+        }
     }
 }
 
 /// How long a round waits for a node that does not respond. Guess: much longer than a response
-/// takes, and shorter than usual deadlines, so that a request can wait for a second round.
+/// takes. A shorter time would fail requests because of a slow node; a longer one would leave
+/// requests with usual deadlines no time for a second round.
 const ROUND_MAX: Duration = Duration::from_secs(1);

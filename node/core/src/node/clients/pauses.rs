@@ -1,5 +1,8 @@
 //! Passes a backup's pause of transactions to the coordinator, and to the other nodes.
 //!
+//! A backup can only end at a moment when no transaction is half done, so it may ask the nodes to
+//! hold new transactions back for a short time.
+//!
 //! Source: docs/design/transactions.md#backups.
 
 use std::collections::BTreeSet;
@@ -28,6 +31,8 @@ impl Node {
         let keyspaces: Vec<_> = named.map(|info| info.id).collect();
 
         let pauses = &self.coordinator.pauses;
+
+        // Pauses must not follow each other without a break, or transactions would never run.
         if command == PauseCommand::Pause
             && let Some(left) =
                 keyspaces.iter().filter_map(|keyspace| pauses.cooldown(now, *keyspace)).max()
@@ -37,6 +42,8 @@ impl Node {
         }
 
         self.coordinator.pauses.apply(now, &keyspaces, command);
+
+        // The responses of the other nodes are not awaited.
         for node in self.cluster.peers.alive.iter().filter(|node| **node != self.config.node) {
             let id = self.routing.calls.fresh(Owner::Commands);
             let request =

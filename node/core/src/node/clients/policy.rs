@@ -24,8 +24,9 @@ impl Principal {
         let rights = Rights::of_claims(policy, issuer, claims)?;
         let id = rights.user().expect("claims describe a user").id.to_string();
         let tenant = Tenant::named(&issuer_tenant(issuer), Some(&id));
-        // Sessions belong to the name, and must outlast a renamed issuer. The users of signing keys
-        // have ` of ` in theirs.
+        // A session is bound to this name and must survive when the issuer is renamed, so the name
+        // leaves the issuer out. The users of signing keys are told apart by the ` of ` in their
+        // names.
         Ok(Self { name: format!("user {id}"), tenant, rights, ..Self::operator() })
     }
 
@@ -57,7 +58,8 @@ impl Node {
     pub(crate) fn follow_policy(&mut self) {
         let state = self.cluster.metadata.state();
         if let Some(json) = state.policy().filter(|json| *json != self.cluster.policy.to_json()) {
-            // An unknown setting may restrict rights, so it cannot be skipped.
+            // A newer version may have added a setting that restricts rights. Skipping it would
+            // grant too much, so a policy that cannot be read admits no caller.
             self.cluster.policy = Arc::new(Policy::from_json(json).unwrap_or_else(|error| {
                 tracing::error!(%error, "this version cannot read the policy; refusing its users and anonymous callers \
                      until this node is upgraded");

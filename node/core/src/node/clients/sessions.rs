@@ -1,5 +1,10 @@
 //! Grants sessions to clients, and checks those that they bring.
 //!
+//! A *session* is the actor under which a client numbers its writes, like a node's entry in a
+//! Dynamo vector clock. Two writers must never share one, because replicas would take two different
+//! writes for the same. So a node chooses a random actor, and adds a keyed hash (MAC) that binds it
+//! to the caller's name. Every node can check that hash, and none has to store anything.
+//!
 //! Source: docs/design/data-model.md#actors.
 
 use constant_time_eq::constant_time_eq_16;
@@ -25,6 +30,7 @@ impl Node {
         hello: &ClientHello,
         principal: &Principal,
     ) -> Result<Welcome, RequestError> {
+        // Choose the newest protocol version that both sides support.
         let low = hello.versions.0.max(PROTOCOL_VERSIONS.0);
         let high = hello.versions.1.min(PROTOCOL_VERSIONS.1);
         if low > high {
@@ -65,8 +71,9 @@ impl Node {
     ) -> Result<(), RequestError> {
         let (key, today) = self.session_key(now)?;
         if !constant_time_eq_16(&grant.mac, &mac(&key, grant.actor, principal)) {
-            // A client that has only lost its token must keep its session, and the writes that it
-            // has bound.
+            // A client that has only lost its token should log in again and keep its session. After
+            // `SessionExpired` it would give up the session, and the writes that it has prepared
+            // under it.
             let is_anonymous = principal.rights.is_anonymous();
             return Err(if is_anonymous {
                 RequestError::token_needed()
@@ -74,8 +81,8 @@ impl Node {
                 RequestError::SessionExpired
             });
         }
-        // After its last day of minting, a session can still repeat the operations that it bound
-        // before.
+        // After the last day on which a session may make new writes, it can still retry earlier
+        // ones for some days.
         session_lives(grant.actor, today)
     }
 

@@ -1,4 +1,8 @@
-//! Connects `crate::paxos` with coordinators and replicas, on this node and on others.
+//! Connects the Paxos proposer (`crate::paxos`) with coordinators and replicas.
+//!
+//! A request for a consistent key takes one hop more than a plain one. The coordinator sends it to
+//! one replica, whose proposer asks all replicas for their votes, and then responds to the
+//! coordinator.
 
 use shoal_protocol::conditional::Proposal;
 use shoal_protocol::id::{Partition, Tenant};
@@ -26,6 +30,7 @@ impl Node {
         cx.work.extend(effects.into_iter().map(Work::Proposer));
     }
 
+    /// Performs an effect of the proposer.
     pub(crate) fn route_proposer(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -41,6 +46,8 @@ impl Node {
             ProposerEffect::ExchangeMetadata { with } => {
                 self.notify_metadata(cx.now, MetadataInput::Differs(with), cx.out)
             }
+            // The key is held by a transaction that may have been abandoned. The coordinator finds
+            // out how it has ended.
             ProposerEffect::Unsettled { place, intent, records } => {
                 self.run_coordinator(cx, |coordinator, view, _| {
                     coordinator.recover(view, place, intent, records)
@@ -49,6 +56,7 @@ impl Node {
         }
     }
 
+    /// Sends a request of the proposer to another node, or passes it to this node's replica.
     fn request_vote(&mut self, cx: &mut StepContext<'_>, outgoing: OutgoingVoteRequest) {
         let OutgoingVoteRequest { to, request_id, deadline, partition, tenant, request } = outgoing;
         self.cpu.quantum.spend(tenant, 0);
@@ -61,13 +69,13 @@ impl Node {
             );
         } else {
             let call =
-                self.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(request));
+                self.call_with_view(deadline.since(cx.now.instant), PeerRequest::Replica(request));
             let request = CallId { owner: Owner::Proposer, number: request_id.0 }.into();
             cx.out.push(Effect::Call { to, request, call: PeerCall { tenant, ..call } });
         }
     }
 
-    /// Returns the input for a coordinator's request.
+    /// Returns the proposer's input for a coordinator's request.
     pub(crate) fn proposed(
         &self,
         from: Requester,

@@ -1,4 +1,8 @@
 //! Passes the writes that other regions relay to the coordinator, and its responses back.
+//!
+//! To save traffic between regions, a coordinator sends only one copy of a write to each other
+//! region. The node that receives it is the *relay*: its own coordinator writes to the replicas in
+//! its region.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +28,8 @@ impl Node {
             return cx.refuse(from, Refusal::UnknownView);
         }
 
+        // The coordinator knows the request only by a number, which must be unique among the open
+        // ones.
         let number = self.relay_senders.last_key_value().map_or(0, |(last, _)| last + 1);
         self.relay_senders.insert(number, from);
         let account = self.accounts.of(&self.budget, tenant.unwrap_or(Tenant::BACKGROUND));

@@ -29,19 +29,20 @@ pub(crate) enum Owner {
     DuplicateClaims,
     DuplicateConnections,
     Lookups,
-    /// The module `operator`. It numbers its requests itself.
-    Gatherings,
+    /// The module `report`. It numbers its requests itself.
+    Reports,
     Handoff,
-    /// Commands to drain, or to pause transactions. Their clients look at the effect, so the
-    /// response is ignored.
+    /// Commands to drain, or to pause transactions. The client checks for itself whether a command
+    /// has worked, so the response is ignored.
     Commands,
-    /// The module `proposer`. It numbers its requests itself.
+    /// The module `paxos`. It numbers its requests itself.
     Proposer,
     /// Storage quotas. A request has the number of its round.
     Quotas,
     /// The probes of an outdated or damaged node, which are repeated.
     SetAside,
-    /// The measurements of neighbors. Both requests of one have its number.
+    /// The measurements of the speed of two neighbors. Both requests of a measurement have its
+    /// number.
     SlowNodes,
 }
 
@@ -88,6 +89,7 @@ pub(crate) struct CallNumbers {
 }
 
 impl CallNumbers {
+    /// Returns an id that this process has not used before.
     pub(crate) fn fresh(&mut self, owner: Owner) -> RequestId {
         self.last += 1;
         CallId { owner, number: self.last }.into()
@@ -150,7 +152,7 @@ impl Node {
                 self.notify_directory(now, about_check(CheckPurpose::DuplicateConnection), out)
             }
             Owner::Lookups => self.on_lookup_response(now, received, out),
-            Owner::Gatherings => self.run_operator(
+            Owner::Reports => self.run_reports(
                 now,
                 report::Input::Response { from, number, response: received.response },
                 out,
@@ -163,15 +165,16 @@ impl Node {
         }
     }
 
-    /// Tells the directory check how far the store of another node has come.
+    /// Tells the directory check how far another node's store has acknowledged writes. If that node
+    /// later restarts with less, it runs on an old copy of its data.
     fn note_ack(&mut self, from: NodeId, applied: &Applied) {
         if let Some(process) = self.cluster.peers.linked.get(&from) {
             self.directory_check.note_ack(*process, applied);
         }
     }
 
-    /// Tells each part of this node that a peer will not respond.
-    pub(crate) fn lose(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+    /// Tells each module that its requests to a node will get no response.
+    pub(crate) fn on_peer_unreachable(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
         for owner in OWNERS {
             match owner {
                 Owner::Coordinator => {
@@ -190,7 +193,7 @@ impl Node {
                     self.notify_directory(now, directory_check::Input::PeerDown(node), out)
                 }
                 Owner::Lookups => self.lookups_lost(now, node, out),
-                Owner::Gatherings => self.run_operator(now, report::Input::PeerDown(node), out),
+                Owner::Reports => self.run_reports(now, report::Input::PeerDown(node), out),
                 Owner::Handoff => self.handoff_lost(now, node, out),
                 // The directory check was told above, and the response to a command is ignored.
                 // Quotas and measurements look at their next tick.
@@ -212,7 +215,7 @@ const OWNERS: [Owner; 14] = [
     Owner::DuplicateClaims,
     Owner::DuplicateConnections,
     Owner::Lookups,
-    Owner::Gatherings,
+    Owner::Reports,
     Owner::Repair,
     Owner::Coordinator,
     Owner::Proposer,

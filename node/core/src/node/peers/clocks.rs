@@ -1,18 +1,28 @@
 //! Chooses the time that this node uses: its own clock, or that of the majority if they differ
 //! much.
 //!
-//! Shape: every node sends the time of its clock when it connects, and with each exchange of
-//! cluster metadata. If more than half of the clocks agree and this node's clock is far from them,
-//! the node uses their time and reports that, until its own clock is right again. So a wrong clock
-//! gives no write a wrong date and lets no value expire early.
-//! Without a majority, as when one of three nodes is down, the clocks count that still show the
-//! time of an earlier majority. If that decides nothing, the time is *disputed*, and the node
-//! refuses writes that depend on it.
-//! Units: a clock is stored as the wall time, in ms since 1970, at which this process's monotonic
-//! clock was
-//! 0. This number stays the same while a clock runs, so any change means that the clock was set.
-//! Source: docs/decisions/0041. Invariant: the time of an earlier majority is never used itself,
-//! because the monotonic clock stands still while a machine is suspended.
+//! Wall time dates last-write-wins values and expires values. One node with a clock that is a year
+//! ahead could thus expire all data, or write values that no later write replaces. So every node
+//! sends the time of its clock when it connects, and with each exchange of cluster metadata. Then:
+//!
+//! - If more than half of the clocks agree, and this node's clock is far from them, the node uses
+//!   their time until its own clock is right again. The result is the *time in use*.
+//! - Without such a majority, as when one of three nodes is down, only the clocks count that still
+//!   show the time of an earlier majority.
+//! - If that decides nothing either, the time is *disputed*, and the node refuses writes that
+//!   depend on it.
+//!
+//! Most clocks can also be wrong together. Steps that cannot be undone therefore go by the *trusted
+//! time*, which follows a jump only after a while (`trust`).
+//!
+//! Units: a *clock* is stored as an offset: the wall time, in ms since 1970, at which this
+//! process's monotonic clock showed zero. The offset stays the same while a clock runs, so clocks
+//! can be compared at any time, and any change means that the clock was set.
+//!
+//! Source: docs/decisions/0041.
+//!
+//! Invariant: the time of an earlier majority only selects among clocks, and is never used itself.
+//! It advances with the monotonic clock, which stands still while a machine is suspended.
 
 mod trust;
 
@@ -40,11 +50,11 @@ pub(crate) struct Clocks {
     ahead_ms: i64,
     /// The largest difference between the clocks, while the time is disputed.
     dispute_ms: Option<u64>,
-    /// The clock that more than half of all these clocks have reached.
+    /// The median clock. More than half of all clocks have reached its time.
     reached: i64,
-    /// The latest time that the report of a connected node confirms.
+    /// The latest time that another node's report shows to have passed.
     confirmed_until: Option<WallTime>,
-    /// The time that connected clients were given.
+    /// The clock in use when the connected clients were told the time.
     welcomed: i64,
     /// Whether another node's clock differs from this node's by more than `CLOSE_MS`.
     differs: bool,
@@ -53,8 +63,8 @@ pub(crate) struct Clocks {
     /// `None` until the cluster is formed.
     trusted: Option<TrustedTime>,
     first_agreed: FirstAgreedClock,
-    /// Until when this node may lack writes whose clocks it has not seen; `None` while it has no
-    /// link to a majority.
+    /// While this node was cut off from the majority, others may have dated writes by clocks that
+    /// it has not seen. It must expect such dates until this time. `None` while it is cut off.
     rejoins_until: Option<Instant>,
 }
 
@@ -72,7 +82,9 @@ enum FirstAgreedClock {
 /// One node's clock, and the time of the last majority that the node has seen.
 #[derive(Clone, Copy, Debug, Default)]
 struct NodeClock {
+    /// What the node's wall clock shows, as an offset.
     shows: i64,
+    /// The clock of the last majority that the node has seen.
     agreed: Option<i64>,
     /// The clock that another node trusts.
     trusted: Option<i64>,
@@ -91,8 +103,8 @@ pub(crate) struct ClockReport {
 }
 
 impl NodeClock {
-    /// This node's monotonic clock can jump, too. So it advances the report of another node only a
-    /// little.
+    /// Returns the latest time that this report of another node vouches for. This node's monotonic
+    /// clock can jump, too, so the report is assumed to run on for a short time only.
     fn confirms_until(&self) -> WallTime {
         wall_at(self.trusted.unwrap_or(self.shows).min(self.shows), self.heard_at + REPORT_RUNS_FOR)
     }
@@ -116,6 +128,8 @@ impl Clocks {
     /// Takes a reading of this node's clocks, and returns the time to use.
     pub(crate) fn read(&mut self, now: Now) -> Now {
         let shows = at_zero(now.wall, now.instant);
+
+        // A change of the offset means that the wall clock was set.
         let step_ms = shows - self.own.shows;
         self.last = now;
         if self.differs || step_ms.unsigned_abs() > CLOSE_MS {
@@ -150,6 +164,9 @@ impl Clocks {
     pub(crate) fn heard(&mut self, node: NodeId, report: ClockReport, now: Instant) {
         let shows = at_zero(report.wall, now);
         let known = self.others.get(&node).or_else(|| self.disconnected.get(&node));
+
+        // A report that was delayed looks like a clock that is behind. Such reports are ignored for
+        // a while, so that busy links cannot set the time back.
         if known.is_some_and(|known| self.may_be_late(known, shows, now)) {
             self.differed_at = Some(now);
             return;
@@ -168,6 +185,7 @@ impl Clocks {
         is_behind && known.shows.abs_diff(used) <= OFF_MS && now.since(known.heard_at) < LATE_FOR
     }
 
+    /// Stops counting the clock of a node whose connection has ended.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.disconnected.retain(|_, clock| self.last.instant.since(clock.heard_at) < LATE_FOR);
         self.disconnected.extend(self.others.remove(&node).map(|clock| (node, clock)));
@@ -197,7 +215,8 @@ impl Clocks {
         has_jumped
     }
 
-    /// Returns whether a stored value may have a date that this node's time has not reached.
+    /// Returns whether clocks have differed so recently that a stored value may have a date which
+    /// this node's time has not reached.
     pub(crate) fn differed_lately(&self, now: Instant) -> bool {
         self.differs
             || now < self.rejoins_until()
@@ -218,6 +237,8 @@ impl Clocks {
     /// none, and trusts its clocks.
     pub(crate) fn follow(&mut self, now: Instant, members_count: usize, noted: Option<WallTime>) {
         let has_majority = 2 * (self.others.len() + 1) > members_count;
+
+        // After a start, the trusted time goes on from the last note, not from the wall clock.
         if let Some(noted) = noted {
             self.trusted.get_or_insert(TrustedTime::new(at_zero(noted, now)));
             self.rejoins_until =
@@ -266,8 +287,9 @@ impl Clocks {
         }
     }
 
-    /// Returns the clocks while a start is doubted; `None` once they are trusted, or if they have
-    /// jumped since the start. As for `passed`, another node must confirm them.
+    /// Returns what is known of the time after a start, while the clocks are ahead of the trusted
+    /// time and so not trusted yet. Returns `None` once they are trusted, or if they have jumped
+    /// since the start. As for `passed`, another node must confirm them.
     pub(crate) fn since_start(
         &self,
         now: Instant,
@@ -289,6 +311,7 @@ impl Clocks {
         Some(ClocksSinceStart { reached, running_ms: now.since(since).as_millis() as u64 })
     }
 
+    /// Returns the clock in use: this node's, corrected by the majority.
     const fn used(&self) -> i64 {
         self.own.shows - self.ahead_ms
     }
@@ -315,12 +338,15 @@ impl Clocks {
             return;
         }
 
+        // Find the right time: that of a majority of all clocks, or else of a majority of those
+        // that an earlier majority backs.
         let earlier: Vec<i64> = self.all().filter_map(|clock| clock.agreed).collect();
         let is_backed =
             |clock: &i64| earlier.iter().any(|agreed| agreed.abs_diff(*clock) <= OFF_MS);
         let right = majority(&all)
             .or_else(|| majority(&all.iter().copied().filter(is_backed).collect::<Vec<_>>()));
 
+        // A small difference is not corrected. Without a right time, a large one is a dispute.
         let ahead_ms =
             right.map(|right| own - right).filter(|ms| ms.unsigned_abs() > OFF_MS).unwrap_or(0);
         let spread_ms = all[all.len() - 1].abs_diff(all[0]);
@@ -329,6 +355,7 @@ impl Clocks {
             self.own.agreed = Some(own - ahead_ms);
         }
 
+        // Log only changes.
         if dispute_ms.is_some() && self.dispute_ms.is_none() {
             tracing::warn!(
                 spread_ms,
@@ -355,6 +382,7 @@ impl Clocks {
 
 /// Returns the time on which more than half of these sorted clocks agree.
 fn majority(clocks: &[i64]) -> Option<i64> {
+    // A group of more than half of the clocks always includes the median.
     let middle = *clocks.get(clocks.len() / 2)?;
     let agree = clocks.iter().filter(|clock| clock.abs_diff(middle) <= OFF_MS).count();
     (agree * 2 > clocks.len()).then_some(middle)
@@ -370,21 +398,25 @@ fn at_zero(wall: WallTime, instant: Instant) -> i64 {
     wall.0.min(WALL_MS_MAX).cast_signed() - (instant.0 / 1_000).cast_signed()
 }
 
-/// Largest difference that is ignored. Guess: more than a message takes on busy machines, less than
-/// people notice.
+/// Largest difference between clocks that is not corrected. Guess: more than a message takes on
+/// busy machines. With less, delays would be taken for wrong clocks; with more, a wrong clock could
+/// misdate writes and expire values by that much.
 const OFF_MS: u64 = 5_000;
 /// Longest delay of a report that is not taken for a difference of clocks at once. Guess: longer
-/// than a busy link delays one.
+/// than a busy link delays one. With less, late reports could set the time back; with more, it
+/// would take `LATE_FOR` to notice even a large step back.
 const DELAY_MS_MAX: u64 = 60_000;
 /// How long such reports are ignored. After that, the other node's clock is taken to be behind.
 const LATE_FOR: Duration = Duration::from_secs(60);
 /// Largest difference at which clocks count as equal. Guess: more than a message takes between two
-/// regions.
+/// regions. With less, puts to last-write-wins keys would needlessly begin with a read; with more,
+/// they would skip it although a stored date can be that far ahead.
 const CLOSE_MS: u64 = 250;
 /// How long a date from a wrong clock can stay ahead. A later date is implausible, and is replaced.
 const DATES_AHEAD_FOR: Duration = Duration::from_secs(60);
 /// How long another node's clock is assumed to run on after its report. Guess: a few exchanges of
-/// cluster metadata.
+/// cluster metadata. With less, expiry would pause between reports; with more, a jump of this
+/// node's monotonic clock could delete values that much too early.
 const REPORT_RUNS_FOR: Duration = Duration::from_secs(10);
 /// If this node's clock is set by more than this, all clocks are compared again.
 const STEP_MS: u64 = 100;

@@ -40,8 +40,8 @@ impl Node {
         self.gossip(now, GossipInput::Lost(node), out);
     }
 
-    /// Returns the live members of its region with which this starting process does not have links
-    /// in both directions yet.
+    /// Returns the live members of this region with which this starting process is not yet
+    /// connected in both directions. The node is not ready until there are none.
     pub(crate) fn awaited_links(&self) -> Vec<NodeId> {
         let peers = &self.cluster.peers;
         let (Some(reached_by), Some(layout)) = (&peers.reached_by, self.cluster.metadata.target())
@@ -55,13 +55,13 @@ impl Node {
         others.filter(|node| peers.gossip.liveness(*node).is_live() && !is_linked(node)).collect()
     }
 
-    /// Notes the sender of a request, if any, and ends the wait for links once none is missing. The
-    /// wait never begins again, because one member that cannot dial would then make all nodes
-    /// unready.
+    /// Notes that `sender` can reach this node, and ends the wait for connections once none is
+    /// missing. The wait never begins again, because one member that cannot connect would then make
+    /// all nodes unready.
     pub(crate) fn check_links(&mut self, sender: Option<NodeId>) {
         let Some(reached_by) = &mut self.cluster.peers.reached_by else { return };
         reached_by.extend(sender);
-        if self.directory_check.is_proven() && self.awaited_links().is_empty() {
+        if self.directory_check.is_confirmed() && self.awaited_links().is_empty() {
             self.cluster.peers.reached_by = None;
         }
     }
@@ -123,8 +123,8 @@ impl Node {
         }
     }
 
-    /// Spreads this node's own description, if it has changed.
-    pub(crate) fn describe(&mut self, now: Now, out: &mut Vec<Effect>) {
+    /// Lets gossip spread this node's description of itself, if it has changed.
+    pub(crate) fn announce_self(&mut self, now: Now, out: &mut Vec<Effect>) {
         let own = Member { condition: self.condition(now.instant), ..self.own_member() };
         self.note_condition(own.node, own.condition);
         if *self.cluster.peers.gossip.own() != own {
@@ -135,30 +135,32 @@ impl Node {
     /// Spreads the condition of this node's replicas, if it has changed.
     pub(crate) fn spread_condition(&mut self, now: Now, out: &mut Vec<Effect>) {
         if self.cluster.peers.gossip.own().condition != self.condition(now.instant) {
-            self.describe(now, out);
+            self.announce_self(now, out);
         }
     }
 
+    /// Returns the condition of this node's replicas. If several faults apply, the worst one
+    /// counts.
     pub(crate) fn condition(&self, now: Instant) -> MemberCondition {
-        let is_current = self.directory_check.is_proven() && !self.tombstone_gc.is_outdated();
         if !self.replica.store().is_serving() {
-            MemberCondition::StoreFailed
-        } else if self.replica.is_stalled(now) {
-            MemberCondition::DiskStalled
-        } else if self.replica.store().free_space() >= DiskSpace::Low {
-            MemberCondition::DiskFull
-        } else if is_current
-            && self.is_synced()
-            && !self.cluster.replaced.contains_key(&self.config.node)
-        {
-            if self.slow_nodes.is_slow(now) {
-                MemberCondition::Slow
-            } else {
-                MemberCondition::Working
-            }
-        } else {
-            MemberCondition::Incomplete
+            return MemberCondition::StoreFailed;
         }
+        if self.replica.is_stalled(now) {
+            return MemberCondition::DiskStalled;
+        }
+        if self.replica.store().free_space() >= DiskSpace::Low {
+            return MemberCondition::DiskFull;
+        }
+
+        let has_all_data = self.directory_check.is_confirmed()
+            && !self.tombstone_gc.is_outdated()
+            && self.is_synced()
+            && !self.cluster.replaced.contains_key(&self.config.node);
+        if !has_all_data {
+            return MemberCondition::Incomplete;
+        }
+
+        if self.slow_nodes.is_slow(now) { MemberCondition::Slow } else { MemberCondition::Working }
     }
 
     /// Returns this node's own description.
@@ -176,6 +178,7 @@ impl Node {
         self.cluster.peers.gossip.liveness(node) == Liveness::Suspect
     }
 
+    /// Handles a member's new description of itself.
     fn member_changed(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
         let Some(member) = self.cluster.peers.gossip.member(node) else { return };
         out.push(Effect::Learn { member: member.clone() });
@@ -203,6 +206,8 @@ impl Node {
             self.cluster.peers.suspects.remove(&node);
         }
 
+        // `insert` and `remove` return whether the set has changed, so modules hear only of
+        // changes.
         if is_alive && self.cluster.peers.alive.insert(node) {
             self.notify_metadata_of(now, node, out);
             self.notify_directory(now, directory_check::Input::Changed, out);
@@ -213,7 +218,7 @@ impl Node {
             self.run_gc(now, gc::Input::Changed, out);
         } else if !is_alive && self.cluster.peers.alive.remove(&node) {
             self.run_decommission(now, decommission::Input::PeerUnreachable(node), out);
-            self.lose(now, node, out);
+            self.on_peer_unreachable(now, node, out);
             self.run_rebalancing(now, rebalancing::Input::Changed, out);
             self.run_gc(now, gc::Input::Changed, out);
         }

@@ -59,7 +59,7 @@ impl Node {
         number: u64,
         received: &ReceivedResponse,
     ) {
-        // A refusal, as from an earlier version, has taken the same way.
+        // An older version refuses the request. That still measures the round trip.
         let sync_us =
             if let PeerResponse::Timed { sync_us } = received.response { sync_us } else { None };
         let sync = sync_us.map(|us| Duration::from_micros(us.into()));
@@ -89,6 +89,9 @@ impl Node {
         let members = metadata.target()?.members_in(metadata.region());
         let mut others: Vec<NodeId> =
             members.filter(|node| *node != me && self.cluster.peers.alive.contains(node)).collect();
+
+        // With wrapping, the ids above this node's come first. So each node is timed by the two
+        // before it.
         others.sort_by_key(|node| node.0.wrapping_sub(me.0));
         others.first_chunk().copied()
     }

@@ -1,10 +1,16 @@
-//! Completes the acks of this node's replica with the store generations that a coordinator needs
-//! to count them.
+//! Adds to each ack which store has given it, so that a coordinator can tell which acks still
+//! count.
 //!
-//! An ack no longer counts if its holder has lost the data since. So each ack names the generation
-//! of its own store, and those of the other holders that are known to have replaced their stores or
-//! lost rows of the partition.
+//! Suppose that n1 acknowledges a write, loses its disk, and refills from n2 and n3 before they
+//! have the write. If n2 then acknowledges, the coordinator has two acks, but only one copy exists.
+//! So n2's ack also says that n1 has a newer store now, and the coordinator drops n1's ack.
+//!
+//! A *store generation* identifies a node's copy of a partition. It has three parts: the number of
+//! stores that the node had before, the store's random id (its *incarnation*), and how often this
+//! store has lost rows of the partition (its *refill count*).
+//!
 //! Source: docs/design/data-model.md#actors.
+//!
 //! Invariant: an ack names the replaced holders that are known when it is *sent*, so it includes
 //! news that came after the write.
 
@@ -16,7 +22,8 @@ use shoal_storage::data_partition;
 use crate::node::Node;
 
 impl Node {
-    /// Returns the ack of a delta that is synced here.
+    /// Returns the ack of a delta that is synced here. `minted` is the delta, if this replica has
+    /// created it for a client without a session.
     pub(crate) fn ack(
         &self,
         partition: Partition,
@@ -30,7 +37,8 @@ impl Node {
         }
     }
 
-    /// Describes the store that has a change of a partition at this lsn.
+    /// Returns the content of an ack: this store's generation, the position in its log, and the
+    /// other holders that are known to have lost data.
     pub(crate) fn applied(&self, partition: Partition, lsn: Lsn) -> Applied {
         // The ack of a hint names the holders of the partition that the hint belongs to.
         let partition = data_partition(partition);
@@ -40,6 +48,7 @@ impl Node {
         Applied { store: self.own_store_generation(partition), lsn, known: known.collect() }
     }
 
+    /// Returns the generation of this node's copy of a partition.
     pub(crate) fn own_store_generation(&self, partition: Partition) -> StoreGeneration {
         let incarnation = self.incarnation();
         let generation =
@@ -56,8 +65,9 @@ impl Node {
         partition: Partition,
     ) -> Option<StoreGeneration> {
         let newest = self.cluster.metadata.store_generation_of(node)?;
-        // A store that comes back from a copy has a new generation, and may have lost its refill
-        // counts.
+        // The metadata knows the holder's newest store, and the replica may know a refill count.
+        // That count is only valid for the same store: one that was restored from a copy has a new
+        // generation, and may count from zero again.
         let is_newest =
             |noted: &StoreGeneration| StoreGeneration { refill: newest.refill, ..*noted } == newest;
         let store =
@@ -65,6 +75,7 @@ impl Node {
         (store.generation > 0 || store.refill.0 > 0).then_some(store)
     }
 
+    /// Returns the other holders of a partition, under all active layouts.
     fn co_owners(&self, partition: Partition) -> impl Iterator<Item = NodeId> {
         let owners = self.cluster.rings.iter().flat_map(move |rings| rings.each_owner(partition));
         owners.filter(|node| *node != self.config.node)

@@ -1,10 +1,15 @@
-//! Serves a batch of lists: gives its parts to the replica, and merges their responses into one.
+//! Serves a batch of scans and index lookups: gives its parts to the replica, and merges their
+//! responses into one.
 //!
-//! Shape: a scan is one *part*. A lookup of many partitions has several, whose pages are merged.
+//! A query over a whole keyspace concerns many partitions, so its coordinator sends each node one
+//! batch with several *lists*. A list is a scan or an index lookup. A scan is one *part*. A lookup
+//! of many partitions is divided into several, so that no part occupies a disk reader for long.
 //! Each part is checked, scheduled and charged like a request of its own.
+//!
 //! Source: docs/design/queries.md#across-a-keyspace.
-//! Invariants: a list is refused if any of its parts is. A merged page goes no further than all of
-//! its parts have come.
+//!
+//! Invariants: a list is refused if any of its parts is. A merged page ends where the shortest
+//! unfinished page of a part ends, because entries may be missing beyond that.
 
 use std::collections::BTreeMap;
 
@@ -32,27 +37,29 @@ struct OpenBatch {
     /// The index of the list of each part; `None` once the part has its response.
     parts: Vec<Option<usize>>,
     missing_count: usize,
-    /// The length of the wild keys of all parts.
+    /// The total length of the keys of *wild* rows in all parts. An index cannot tell which range
+    /// such a row matches, so every lookup returns it.
     wild_bytes: usize,
 }
 
 #[derive(Debug, Default)]
 struct MergedList {
     response: Option<PeerResponse>,
-    /// As in a lookup.
+    /// The limit and the order of the lookup.
     entries_max: usize,
     reverse: bool,
 }
 
 impl Batches {
-    /// Returns the deadline of the oldest batch. Later ones can wait for it, because no caller
-    /// needs their end.
+    /// Returns the deadline of the oldest batch. A later batch with an earlier deadline is dropped
+    /// late, which does no harm: its sender has a deadline of its own.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.open.values().next().map(|batch| batch.deadline)
     }
 }
 
 impl Node {
+    /// Divides a batch into parts, and serves each one.
     pub(crate) fn serve_batch(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -82,6 +89,8 @@ impl Node {
             return cx.refuse(from, Refusal::Malformed);
         }
 
+        // The parts get consecutive numbers, so the number in a response identifies both its batch
+        // and its part.
         let first = self.batches.next_number;
         let tenant = from.tenant();
         self.batches.next_number += parts.len() as u64;
@@ -112,11 +121,15 @@ impl Node {
         id: RequestId,
         mut response: PeerResponse,
     ) {
+        // Find the part. Its batch may have expired.
         let open = &mut self.batches.open;
         let Some((&first, batch)) = open.range_mut(..=id.0).next_back() else { return };
         let Some(at) = batch.parts.get_mut((id.0 - first) as usize).and_then(Option::take) else {
             return;
         };
+
+        // The response must stay bounded. With too many wild rows, it only says that the index is
+        // of no use.
         if let PeerResponse::Entries(page) = &mut response {
             batch.wild_bytes += page
                 .wild
@@ -158,7 +171,7 @@ impl Node {
     }
 }
 
-/// Divides a lookup into jobs that keep no reader for long.
+/// Divides a lookup into parts that each make about `PART_SEARCHES_COUNT` searches.
 fn parts_of(lookup: &PeerLookup) -> Vec<ReplicaRequest> {
     let count = PART_SEARCHES_COUNT.div_ceil(1 + lookup.ranges.len());
     let part = |partitions: &[u16]| {
@@ -169,6 +182,7 @@ fn parts_of(lookup: &PeerLookup) -> Vec<ReplicaRequest> {
 }
 
 impl MergedList {
+    /// Adds the response to one part. A refusal replaces all entries.
     fn add(&mut self, response: PeerResponse) {
         self.response = Some(match (self.response.take(), response) {
             (Some(PeerResponse::Entries(a)), PeerResponse::Entries(b)) => {
@@ -179,14 +193,18 @@ impl MergedList {
         });
     }
 
+    /// Merges two pages into one that has no gaps and keeps the limits of a lookup.
     fn merge(&self, a: IndexPage, b: IndexPage) -> IndexPage {
         let order = |a: &IndexEntry, b: &IndexEntry| if self.reverse { b.cmp(a) } else { a.cmp(b) };
+
+        // Beyond the last entry of an unfinished page, entries of its partitions may be missing.
         let unfinished = [&a, &b].into_iter().filter(|page| !page.finished);
         let end = unfinished.filter_map(|page| page.entries.last().cloned()).min_by(order);
         let mut entries = a.entries;
         entries.extend(b.entries);
         entries.sort_by(order);
 
+        // Cut the page at that end, and at the limits for entries and bytes.
         let all_count = entries.len();
         let mut bytes = 0;
         let reached_count = entries
@@ -202,7 +220,8 @@ impl MergedList {
 }
 
 /// Searches of an index in one part. Guess: less than a millisecond in the cache, and tens of them
-/// on a cold disk.
+/// on a cold disk. With fewer, a query pays the overhead of more parts; with more, other reads wait
+/// longer behind one.
 const PART_SEARCHES_COUNT: usize = 256;
 /// Bytes of the wild keys in a batch: more than the longest names of as many rows as a page reads.
 const WILD_BYTES_MAX: usize = 8 * LOOKUP_BYTES_MAX;

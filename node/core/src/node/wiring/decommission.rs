@@ -28,7 +28,7 @@ impl Node {
 
     /// Handles an operator's command to drain a node. If the command is lost on its way to the
     /// node, that does no harm: the client repeats it until the node is ready.
-    pub(crate) fn let_drain(
+    pub(crate) fn drain_node(
         &mut self,
         now: Now,
         tag: ClientTag,
@@ -74,7 +74,7 @@ impl Node {
                 decommission::Effect::PassHintsOn(passes_on) => {
                     self.repairs.handoff.hand_on(cx.now.instant, passes_on)
                 }
-                decommission::Effect::Describe => self.describe(cx.now, cx.out),
+                decommission::Effect::Describe => self.announce_self(cx.now, cx.out),
                 decommission::Effect::PutOff(peers) => {
                     self.notify_repair(cx, RepairInput::GivenTo(peers))
                 }
@@ -82,7 +82,8 @@ impl Node {
         }
     }
 
-    /// Returns whether a peer has to repeat this request later.
+    /// Returns whether a peer must repeat this request later, because it begins anti-entropy while
+    /// hinted handoff still delivers what the peer has missed.
     pub(crate) fn is_put_off(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -96,6 +97,7 @@ impl Node {
         self.decommission.is_put_off(cx.now.instant, &self.decommission_view(), from)
     }
 
+    /// Returns whether this node stays, is preparing to stop, or may be stopped.
     pub(crate) fn presence(&self) -> Presence {
         self.decommission.presence(&self.decommission_view())
     }
@@ -104,9 +106,13 @@ impl Node {
         view_of(self.config.node, &self.cluster, &self.repairs.handoff, self.own_data())
     }
 
+    /// Returns what this node still has that may keep it from stopping.
     fn own_data(&self) -> OwnData {
         let me = self.config.node;
         let stability = self.cluster.metadata.state().stability();
+
+        // `left` is set if no layout lists this node any more. Tombstone GC then waits until it has
+        // handed its data over.
         let left = self.cluster.rings.as_ref().filter(|rings| !rings.lists(me));
         let is_awaited = left.is_some_and(|rings| {
             stability.past_owners(rings.target().layout()).any(|node| node == me)
@@ -114,8 +120,9 @@ impl Node {
         OwnData {
             is_synced: self.is_synced(),
             is_searching_hints: self.repairs.handoff_calls.is_searching(),
-            // A member hands its leftovers over after its restart. They can wait for an owner that
-            // is down.
+            // Leftovers are rows of partitions that have moved to other nodes. Only a node that
+            // leaves must hand them over before it stops. A member can do so after its restart, so
+            // it need not wait for an owner that is down.
             has_leftovers: left.is_some() && self.has_leftovers() || is_awaited,
         }
     }

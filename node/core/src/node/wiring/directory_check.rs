@@ -1,5 +1,9 @@
 //! Connects `crate::cluster::directory_check` with this node's store and with other nodes, and
 //! gives the store new incarnations.
+//!
+//! An *incarnation* is the random id of a store. A store that may have lost acknowledged writes
+//! takes a new one (a *renewal*). The layouts then name another store than the node has, so all
+//! nodes know that it must catch up.
 
 use crate::node::peers::calls::{CallId, Owner};
 use rand_core::Rng;
@@ -45,10 +49,10 @@ impl Node {
         accepted
     }
 
-    /// Returns whether this node serves relaxed requests, whether or not its data directory is
-    /// confirmed.
+    /// Returns whether this node serves weak and sloppy requests. It does so even without a
+    /// confirmed data directory, if no node has objected and only a majority is missing.
     pub(crate) fn serves_relaxed(&self) -> bool {
-        self.directory_check.is_proven()
+        self.directory_check.is_confirmed()
             || (self.directory_check.lacks_majority() && self.is_synced())
     }
 
@@ -90,8 +94,8 @@ impl Node {
                 directory_check::Effect::Persist(bytes) => {
                     self.routing.notes_write = Some(self.write_blob(PROCESSES_BLOB, bytes, out))
                 }
-                directory_check::Effect::Proven => {
-                    self.notify_metadata(now, MetadataInput::Proven, out)
+                directory_check::Effect::Confirmed => {
+                    self.notify_metadata(now, MetadataInput::Confirmed, out)
                 }
                 directory_check::Effect::Renew => self.begin_incarnation(false, out),
                 directory_check::Effect::RenewIntact => self.begin_incarnation(true, out),
@@ -111,8 +115,8 @@ impl Node {
         }
     }
 
-    /// Handles a lease that has become durable. If it belongs to a new incarnation, all nodes are
-    /// told.
+    /// Handles the news that the store's record of its incarnation is durable. If that completes a
+    /// renewal, the other modules and all nodes are told.
     pub(crate) fn leased(&mut self, now: Now, out: &mut Vec<Effect>) {
         let durable = self.incarnation();
         if let Some(Renewal { incarnation, is_intact }) =
@@ -122,7 +126,7 @@ impl Node {
             self.restart_walks(now, out);
             self.notify_metadata(now, MetadataInput::Replaced { incarnation, is_intact }, out);
         }
-        self.describe(now, out);
+        self.announce_self(now, out);
         self.notify_directory(now, directory_check::Input::Changed, out);
         self.run_rebalancing(now, rebalancing::Input::Leased, out);
     }

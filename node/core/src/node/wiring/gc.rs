@@ -43,6 +43,8 @@ impl Node {
             gc::Effect::Persist(record) => {
                 self.routing.record_write = Some(self.write_blob(GC_BLOB, record, cx.out));
             }
+            // What was read before the new horizon may contain values whose tombstones are purged
+            // now. So the store flushes, and handoff and repair read again.
             gc::Effect::Horizon(horizon) => {
                 self.run_store(cx.out, Store::set_barrier);
                 self.repairs.handoff.restart(cx.now.instant);
@@ -91,6 +93,7 @@ impl Node {
         view_of(self.config.node, &self.cluster, now, self.store_readiness()).missing_sources()
     }
 
+    /// Returns what tombstone GC must know of this node's store before it takes a step.
     fn store_readiness(&self) -> StoreReadiness {
         let store = self.replica.store();
         let knows_hints = !self.repairs.handoff_calls.is_searching();
@@ -99,7 +102,7 @@ impl Node {
         let has_all = self.is_synced() && self.rebalancing.lost_votes().nodes.is_empty();
         StoreReadiness {
             incarnation: self.incarnation(),
-            is_complete: self.directory_check.is_proven()
+            is_complete: self.directory_check.is_confirmed()
                 && has_all
                 && store.is_serving()
                 && knows_hints,

@@ -1,11 +1,19 @@
 //! Connects hinted handoff (`repair::Handoff`) with this node's store and with other nodes.
 //!
-//! Shape: this file performs the effects of `Handoff` and returns their results to it. It adds what
-//! only the node knows: which nodes can be reached, which hold a partition now, and which keyspaces
-//! were dropped. It also serves other nodes that ask this one to keep a hint or to note pending
-//! handoffs.
-//! Invariants: a hint can be refused before it is stored, but is never dropped afterwards; a node
-//! can keep hints for partitions that it does not hold.
+//! A primary that has missed a write gets it later in one of two ways:
+//!
+//! - From a *hint*: a copy of the write that a fallback has stored for it (Dynamo §4.6).
+//!   `check_store_hint` decides whether this node accepts one.
+//! - From another primary, which has the write in its own rows. That node only notes a *pending
+//!   handoff*, and later delivers the keys that its change feed lists. If the coordinator is not
+//!   that node, it sends it a *notice*.
+//!
+//! `Handoff` decides what to deliver and when. This file performs its reads and deliveries, and
+//! adds what only the node knows: which nodes can be reached, which hold a partition now, and which
+//! keyspaces were dropped.
+//!
+//! Invariants: a hint can be refused before it is stored, but not afterwards, because its ack has
+//! counted towards a quorum. A node can keep hints for partitions that it does not hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -65,6 +73,8 @@ impl Node {
         if !self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(target, partition)) {
             return;
         }
+
+        // The delivery must include the write at `lsn`, so it begins after the position before it.
         let after = lsn.map(|lsn| Lsn(lsn.0.saturating_sub(1)));
         if by == self.config.node {
             self.note_pending_handoffs(cx, target, partition, after);
@@ -74,9 +84,8 @@ impl Node {
         }
     }
 
-    /// Notes that `target` may lack this node's writes to a partition after an lsn. Without an lsn
-    /// the writes cannot be listed, so repair runs anti-entropy on the partition. So it does for
-    /// another region, which would get the feeds of all others, and its own writes back.
+    /// Notes that `target` may lack the writes that this node has stored in a partition after a
+    /// position of its log.
     fn note_pending_handoffs(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -84,14 +93,18 @@ impl Node {
         partition: Partition,
         after: Option<Lsn>,
     ) {
-        if let Some(after) =
-            after.filter(|_| !self.repairs.anti_entropy.is_in_other_set(partition, target))
+        if let Some(after) = after
+            && !self.repairs.anti_entropy.is_in_other_set(partition, target)
         {
             self.repairs.handoff.note_pending_handoff(cx.now.instant, target, partition, after);
-        } else {
-            let partitions = BTreeSet::from([partition]);
-            self.notify_repair(cx, RepairInput::Lost { peer: target, partitions });
+            return;
         }
+
+        // Without a position the writes cannot be listed, so anti-entropy must find them. It is
+        // also the better way to another region, which would otherwise get each write from every
+        // replica here, and its own writes back.
+        let partitions = BTreeSet::from([partition]);
+        self.notify_repair(cx, RepairInput::Lost { peer: target, partitions });
     }
 
     /// Returns the number of notices of pending handoffs that other nodes have not confirmed.
@@ -130,19 +143,30 @@ impl Node {
         PeerResponse::HandoffNoted
     }
 
-    /// Returns the partition in which to store a hint, if it may be stored.
+    /// Checks that this node can keep a hint, and counts it against the space for hints. Returns
+    /// the partition in which to store it.
+    ///
+    /// `tenant` is the client whose write it is. A hint without one was accepted earlier by a node
+    /// that now drains or leaves, and passes it on.
     pub(crate) fn check_store_hint(
         &mut self,
         cx: &mut StepContext<'_>,
         key: HintKey<'_>,
         delta: &Bytes,
-        of: Option<Tenant>,
+        tenant: Option<Tenant>,
     ) -> Result<Partition, Refusal> {
         let HintKey { target, place } = key;
         let class = self.class_of(place.keyspace)?;
-        if !(self.directory_check.is_proven() || (of.is_some() && self.serves_relaxed())) {
+
+        // A client's hint belongs to a sloppy write, which may use a directory that is not
+        // confirmed. A hint that is passed on may not.
+        let is_usable =
+            self.directory_check.is_confirmed() || (tenant.is_some() && self.serves_relaxed());
+        if !is_usable {
             return Err(Refusal::NotSynced);
         }
+
+        // A node that is about to stop, or to give up its files, could not deliver the hint.
         if self.presence() != Presence::Stays || self.tombstone_gc.is_outdated() {
             return Err(Refusal::NotReplica);
         }
@@ -165,15 +189,15 @@ impl Node {
         let digest = Digest::of_encoded(&keys.digest, place, &[]);
         let stored_bytes =
             stored_bytes.unwrap_or_else(|| self.repairs.handoff.hint_bytes_at_most(digest));
-        // A hint without a tenant was accepted earlier, and is handed on by a node that drains or
-        // leaves.
+        // The size of the delta is only checked for a client. One that is passed on may have grown
+        // by merging, and must not be lost.
         let bytes_max = self.config.limits.objects.object_bytes_max;
-        if stored_bytes >= bytes_max || of.is_some() && delta.len() > bytes_max {
+        if stored_bytes >= bytes_max || tenant.is_some() && delta.len() > bytes_max {
             return Err(Refusal::Full);
         }
 
         let bytes = hint_bytes(&key, delta);
-        if self.repairs.handoff.admit(cx.now.instant, (target, partition), of, bytes) {
+        if self.repairs.handoff.admit(cx.now.instant, (target, partition), tenant, bytes) {
             self.repairs.handoff.note_hint_bytes(digest, delta.len());
             Ok(partition)
         } else {
@@ -181,6 +205,7 @@ impl Node {
         }
     }
 
+    /// Tells handoff that a hint is in the store, and can be delivered.
     pub(crate) fn hint_stored(&mut self, now: Instant, key: &RowKey) {
         let HintGroup { target, partition } = HintGroup::of(key);
         self.repairs.handoff.stored(now, target, partition, hint_bytes(key, &[]));
@@ -204,7 +229,7 @@ impl Node {
         self.search_hints(None, out);
     }
 
-    /// Handles the result of the store's work.
+    /// Passes the result of a read or a deletion in the store to the handoff job that asked for it.
     pub(crate) fn handoff_stored(&mut self, cx: &mut StepContext<'_>, event: RepairEvent) {
         let mut effects = Vec::new();
         match event {
@@ -227,6 +252,7 @@ impl Node {
                     self.repairs.handoff.dropped(cx.now.instant, job);
                     self.notify_decommission(cx, decommission::Input::Changed);
                 }
+                // Rebalancing deletes rows, too, so the event may belong to it.
                 self.repair_stored(cx, RepairEvent::Dropped { id, partition });
             }
             RepairEvent::Tree { .. }
@@ -250,12 +276,16 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         let ReceivedResponse { from, request, response } = received;
+
+        // The request was either a notice or a delivery. A notice is also done if its receiver no
+        // longer holds the partition.
         let is_confirmed = matches!(
             response,
             PeerResponse::HandoffNoted | PeerResponse::Refused(Refusal::NotReplica)
         );
         self.repairs.handoff_calls.notices.on_response(now.instant, from, request, is_confirmed);
 
+        // Otherwise it was a delivery, unless that has been given up.
         let Some((id, _)) = self
             .repairs
             .handoff_calls
@@ -284,6 +314,7 @@ impl Node {
         let outcome = if matches!(response, PeerResponse::Applied(_)) {
             DeliveryOutcome::Taken
         } else if matches!(response, PeerResponse::Refused(why) if gone(why)) {
+            // The keyspace was dropped, so the write needs no delivery any more.
             DeliveryOutcome::Void
         } else {
             DeliveryOutcome::Failed
@@ -320,9 +351,9 @@ impl Node {
         self.end_step(cx);
     }
 
-    /// Replaces the pending handoffs to and from a node that is catching up by one exchange
-    /// afterwards. The node pulls these writes anyway, and its own feed is full of what it has
-    /// pulled.
+    /// Drops the pending handoffs to and from a node that is catching up, and runs anti-entropy on
+    /// their partitions when it has finished. Such a node pulls these writes anyway, and its own
+    /// change feed is full of what it has pulled.
     fn leave_to_repair(&mut self, now: Now, out: &mut Vec<Effect>) {
         let replaced = &self.cluster.replaced;
         let left = &mut self.repairs.handoff_calls.left_to_repair;
@@ -336,6 +367,8 @@ impl Node {
                 !waits(target)
             });
         }
+
+        // Hand the partitions of nodes that have caught up to anti-entropy.
         for (peer, partitions) in
             left.extract_if(.., |target, _| !waits(*target)).collect::<Vec<_>>()
         {
@@ -409,6 +442,7 @@ impl Node {
         self.notify_decommission(cx, decommission::Input::HandoffAdvanced);
     }
 
+    /// Reads the next page of objects that have changed in a partition after a position of the log.
     fn read_feed(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -416,8 +450,9 @@ impl Node {
         partition: Partition,
         after: Lsn,
     ) {
-        // A feed shows rows and memtables apart. Either one can have a value whose removal the
-        // target has purged.
+        // After a new horizon, the store must flush first. The feed shows the rows file and the
+        // memtables separately, so one of them could show a value whose removal is only in the
+        // other. A target that has purged that removal would bring the value back.
         if !self.replica.store().is_past_barrier() {
             return self.repairs.handoff.failed(cx.now.instant, job);
         }
@@ -435,6 +470,7 @@ impl Node {
         cx.store(effects);
     }
 
+    /// Reads the next page of the hints for one target and partition.
     fn read_hints(
         &mut self,
         job: JobId,
@@ -459,6 +495,8 @@ impl Node {
         let rows = rows.filter(|row| !self.cluster.metadata.state().is_dropped(row.place.keyspace));
         let is_damaged = !page.damaged.is_empty() || page.may_lack_rows;
 
+        // Where the hints go also depends on whether tombstone GC has ended the actor of one of
+        // them. Finding out needs decoding, so it is only done on demand.
         let closed = self.cluster.metadata.calendar().closed();
         let has_ended = || {
             let mut hints =
@@ -478,6 +516,7 @@ impl Node {
         HintsPage { rows: rows.collect(), receivers, hint_for, next, is_damaged, at }
     }
 
+    /// Tells handoff of one page of the hints that the store contained when it was opened.
     fn found_hints(&mut self, now: Now, page: &ScanPage, out: &mut Vec<Effect>) {
         self.repairs.handoff_calls.search = None;
         for row in &page.rows {
@@ -495,6 +534,7 @@ impl Node {
         self.run_decommission(now, decommission::Input::Changed, out);
     }
 
+    /// Sends one object to its receiver, which can be this node itself.
     fn deliver_row(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -513,7 +553,7 @@ impl Node {
         }
         let request_id = self.routing.calls.fresh(Owner::Handoff);
         self.repairs.handoff_calls.deliveries.insert(request_id, (id, to));
-        let call = self.without_view(DELIVERY_DEADLINE, PeerRequest::Replica(request));
+        let call = self.call_without_view(DELIVERY_DEADLINE, PeerRequest::Replica(request));
         cx.out.push(Effect::Call { to, request: request_id, call });
     }
 }

@@ -19,7 +19,7 @@ use crate::node::peers::calls::Owner;
 use crate::node::step::StepContext;
 use crate::node::{Effect, Node};
 use crate::repair::RepairInput;
-use crate::report::{GatherRequest, Topic};
+use crate::report::{ReportRequest, Topic};
 
 /// A client that waits for the indexes of a keyspace.
 #[derive(Debug)]
@@ -30,6 +30,7 @@ pub(crate) struct IndexClient {
 }
 
 impl Node {
+    /// Creates, drops or lists the indexes of a keyspace.
     pub(crate) fn manage_indexes(
         &mut self,
         now: Now,
@@ -84,7 +85,7 @@ impl Node {
             keyspace,
             self.cluster.metadata.indexes(keyspace).iter().filter(may_read).cloned().collect(),
         );
-        self.gather(now, GatherRequest { tag, deadline, topic, reservation: None }, out);
+        self.collect_reports(now, ReportRequest { tag, deadline, topic, reservation: None }, out);
     }
 
     /// Returns the indexes that the store must have.
@@ -109,9 +110,13 @@ impl Node {
         self.replica.store().index_stats(keyspace, index.id)
     }
 
-    /// Takes this node's next steps for the indexes that need merged values.
+    /// Takes this node's next steps for the indexes that need merged values
+    /// (`cluster::index_repair`).
     pub(crate) fn repair_indexes(&mut self, cx: &mut StepContext<'_>) {
         let (Some(rings), metadata) = (&self.cluster.rings, &self.cluster.metadata) else { return };
+
+        // An index over several fields needs repair from its creation. A plain one needs it once a
+        // row has additions to the indexed number.
         let mut pending = Vec::new();
         for (&keyspace, indexes) in metadata.all_indexes() {
             for index in indexes {
@@ -129,6 +134,7 @@ impl Node {
             }
         }
 
+        // The store does not report when it finds such a row, so the node checks regularly.
         let is_open = metadata
             .all_indexes()
             .values()
@@ -137,7 +143,7 @@ impl Node {
         self.repairs.indexes.check_at = is_open.then_some(cx.now.instant + CHECK_PERIOD);
 
         let is_complete =
-            !pending.is_empty() && self.directory_check.is_proven() && self.is_synced();
+            !pending.is_empty() && self.directory_check.is_confirmed() && self.is_synced();
         let view = IndexRepairView {
             now: cx.now.instant,
             me: self.config.node,
@@ -160,16 +166,19 @@ impl Node {
         }
     }
 
-    /// Does the same, and delivers everything that follows from it.
+    /// Like `repair_indexes`, in a step of its own.
     pub(crate) fn run_index_repair(&mut self, now: Now, out: &mut Vec<Effect>) {
         let mut cx = self.begin_step(now, out);
         self.repair_indexes(&mut cx);
         self.end_step(cx);
     }
 
+    /// Returns how far this node has built each index of a keyspace.
     pub(crate) fn indexes_report(&self, keyspace: KeyspaceId) -> PeerResponse {
         let progress = |index: &Index| {
             let mut sum = self.index_stats(keyspace, index);
+
+            // An index whose repair has yet to begin must not look complete.
             sum.rows_left += u64::from(sum.has_sums && index.stage == IndexStage::Plain);
             (index.id, sum.progress())
         };

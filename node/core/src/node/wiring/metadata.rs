@@ -3,7 +3,8 @@
 //! Shape: `notify_metadata` passes an input to the cluster metadata and performs the effects:
 //! requests to other nodes, writes to the store, responses to clients.
 //! Invariant: when the durable cluster metadata changes, everything that follows from it changes at
-//! once (the rings, the digest key, the `lww` and the dropped keyspaces).
+//! once: the rings, the policy, and what the store knows about keyspaces. No request sees a mixture
+//! of old and new.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -163,6 +164,8 @@ impl Node {
             }
         }
 
+        // A node that is catching up waits until it has exchanged metadata with enough others. That
+        // changes no metadata, so rebalancing is told the count after each input.
         self.run_rebalancing(
             now,
             rebalancing::Input::Met { peers_count: self.cluster.metadata.met_count() },
@@ -216,6 +219,7 @@ impl Node {
             self.end_step(cx);
         }
 
+        // Requests in flight must now reach their quorums in the new layouts, too.
         if has_new_rings {
             self.coordinate(now, out, |coordinator, view, effects| {
                 coordinator.view_changed(view, effects)
@@ -232,7 +236,27 @@ impl Node {
             coordinator.keyspaces_changed(view, effects)
         });
 
-        // Tell the store how to merge and hash objects, and which ones to remove.
+        self.configure_store(out);
+
+        // Tell the modules in the background.
+
+        self.update_held_data(now, out);
+        self.follow_repair_rate(now, out);
+        self.follow_quotas(now.instant);
+        self.follow_issuers();
+        self.notify_directory(now, directory_check::Input::MetadataChanged, out);
+        self.run_rebalancing(now, rebalancing::Input::Changed, out);
+        self.run_gc(now, gc::Input::Changed, out);
+        self.run_index_repair(now, out);
+        // A node that has left may stop once tombstone GC has released it.
+        if self.may_stop() {
+            self.announce_self(now, out);
+        }
+    }
+
+    /// Tells the store how to merge, compress, index and hash the objects of each keyspace, and
+    /// which keyspaces to remove.
+    fn configure_store(&mut self, out: &mut Vec<Effect>) {
         let keyspaces = self.cluster.metadata.keyspaces().values();
         let no_dictionary = Arc::new(
             keyspaces.clone().filter(|info| info.spec.no_dictionary).map(|info| info.id).collect(),
@@ -242,6 +266,7 @@ impl Node {
         let dropped = Arc::new(self.cluster.metadata.state().dropped().clone());
         let indexes = Arc::new(self.indexes());
         let stages = self.cluster.metadata.index_stages();
+
         let mut effects = Vec::new();
         let store = self.replica.store_mut();
         store.set_lww(lww);
@@ -253,19 +278,6 @@ impl Node {
             store.set_digest_key(keys.digest.clone(), &mut effects);
         }
         out.extend(effects.into_iter().map(Effect::Store));
-
-        self.hold(now, out);
-        self.follow_repair_rate(now, out);
-        self.follow_quotas(now.instant);
-        self.follow_issuers();
-        self.notify_directory(now, directory_check::Input::MetadataChanged, out);
-        self.run_rebalancing(now, rebalancing::Input::Changed, out);
-        self.run_gc(now, gc::Input::Changed, out);
-        self.run_index_repair(now, out);
-        // A node that has left may stop once tombstone GC has released it.
-        if self.may_stop() {
-            self.describe(now, out);
-        }
     }
 }
 

@@ -1,13 +1,18 @@
 //! Connects storage quotas with the cluster metadata, the store and other nodes.
 //!
-//! Shape: once a second, the node continues its rounds of measurements, and its search for
-//! collections that were large before it started or their pattern was set. Without quotas it does
-//! neither.
+//! No node holds all partitions, so the use of a quota is measured in *rounds*: this node asks one
+//! replica of each partition for its bytes, and adds them up. A quota can also be a *pattern* that
+//! limits each of many collections. Writes reveal which of those grow. A *search* of the store
+//! finds those that were large already when the node started, or when the pattern was set.
+//!
+//! Rounds and the search continue once a second. Without quotas the node does neither.
+//!
 //! Source: docs/design/quotas.md.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_protocol::id::NodeId;
+use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal};
 use shoal_protocol::quota::{SubtreeBytes, UsageRequest};
 use shoal_protocol::sorted::SortedMap;
@@ -16,6 +21,7 @@ use shoal_storage::{UsageSearch, UsageSum, UsageTask};
 
 use crate::cluster::quotas::{KeyspaceQuotas, ROUND_DEADLINE, UsageRounds};
 use crate::cluster::ring::partitions;
+use crate::node::cluster::ClusterState;
 use crate::node::peers::calls::{CallId, Owner};
 use crate::node::{Effect, Node, PeerTag};
 
@@ -42,25 +48,27 @@ impl Node {
     /// Takes the limits from the durable cluster metadata.
     pub(crate) fn follow_quotas(&mut self, now: Instant) {
         let metadata = &self.cluster.metadata;
-        let all = metadata.keyspaces().values().map(|info| {
-            (
-                info.id,
-                KeyspaceQuotas {
+        let mut all = BTreeMap::new();
+        for info in metadata.keyspaces().values() {
+            let limits = metadata.state().quotas(info.id);
+            if !limits.is_empty() {
+                let quotas = KeyspaceQuotas {
                     name: info.name.clone(),
                     class: info.spec.class,
                     is_lww: info.spec.conflict().is_lww(),
-                    limits: metadata.state().quotas(info.id),
-                },
-            )
-        });
+                    limits,
+                };
+                all.insert(info.id, quotas);
+            }
+        }
+
         let before = self.cluster.quotas.patterns();
-        if !self
-            .cluster
-            .quotas
-            .set_limits(now, all.filter(|(_, one)| !one.limits.is_empty()).collect())
-        {
+        let has_changed = self.cluster.quotas.set_limits(now, all);
+        if !has_changed {
             return;
         }
+
+        // Measurements see only flushed rows, so the store flushes soon.
         self.measuring.next_at = Some(now);
         self.replica.quotas = self.cluster.quotas.clone();
         self.replica.store_mut().flush_soon();
@@ -74,6 +82,8 @@ impl Node {
         if self.measuring.next_at.is_none_or(|at| now < at) {
             return;
         }
+
+        // Give up the measurements that the store has not finished in time.
         let late = self.measuring.served.take_if(|_, served| served.deadline <= now);
         for (_, served) in late {
             self.respond_with_usage(now, served.peer, None, out);
@@ -81,48 +91,38 @@ impl Node {
         let is_idle = self.cluster.quotas.is_empty() && self.measuring.served.is_empty();
         self.measuring.next_at = (!is_idle).then_some(now + PERIOD);
 
-        let cluster = &self.cluster;
-        // During a rebalancing, only the old replicas are known to have the rows. Those of this
-        // region come first.
-        let replicas = |partition| {
-            let ring = cluster.rings.as_ref().and_then(|rings| rings.iter().last());
-            let own = ring.map_or(&[][..], |ring| {
-                ring.own_set(partition, cluster.metadata.region()).primaries
-            });
-            let all = ring.into_iter().flat_map(|ring| &ring.preference(partition).primaries);
-            let owners = own.iter().chain(all.filter(|node| !own.contains(*node))).copied();
-            owners
-                .filter(|node| {
-                    cluster.peers.alive.contains(node) && !cluster.replaced.contains_key(node)
-                })
-                .collect()
-        };
-        for (to, request) in
-            self.measuring.rounds.begin(now, &cluster.quotas, &cluster.peers.alive, replicas)
-        {
-            if to == self.config.node {
-                self.serve_usage(now, None, &UsageRequest { totals: Vec::new(), ..request }, out);
-            } else {
-                let id =
-                    CallId { owner: Owner::Quotas, number: self.measuring.rounds.number }.into();
-                out.push(self.call(
-                    to,
-                    id,
-                    ROUND_DEADLINE,
-                    PeerRequest::Node(NodeRequest::Usage(Box::new(request))),
-                ));
-            }
-        }
+        self.begin_usage_round(now, out);
 
+        // The search only adds work, so it pauses while rounds cannot keep up.
         let may_search = !self.cluster.quotas.has_backlog();
         if let Some((search, at)) = &mut self.measuring.search
             && may_search
             && *at <= now
         {
-            // A failure of the store loses the step.
+            // If the store fails, the step never returns. It is then repeated after this time.
             *at = now + 6 * ROUND_DEADLINE;
             let task = UsageTask::Search(search.clone());
             self.measure(task, out);
+        }
+    }
+
+    /// Sends the requests of the next round, if one is due.
+    fn begin_usage_round(&mut self, now: Instant, out: &mut Vec<Effect>) {
+        let cluster = &self.cluster;
+        let replicas = |partition| measuring_replicas(cluster, partition);
+        let requests =
+            self.measuring.rounds.begin(now, &cluster.quotas, &cluster.peers.alive, replicas);
+
+        for (to, request) in requests {
+            if to == self.config.node {
+                // A request also carries the totals of the last round, which this node has already.
+                self.serve_usage(now, None, &UsageRequest { totals: Vec::new(), ..request }, out);
+            } else {
+                let id =
+                    CallId { owner: Owner::Quotas, number: self.measuring.rounds.number }.into();
+                let request = PeerRequest::Node(NodeRequest::Usage(Box::new(request)));
+                out.push(self.call(to, id, ROUND_DEADLINE, request));
+            }
         }
     }
 
@@ -140,11 +140,14 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         self.cluster.quotas.note_totals(now, &request.totals);
+
+        // A node has one round at a time, so its new request replaces an earlier one.
         let from = peer.map_or(self.config.node, |peer| peer.from);
         if let Some(earlier) = self.measuring.served.remove(&from).and_then(|served| served.peer) {
             self.respond_with_usage(now, Some(earlier), None, out);
         }
 
+        // List the work: each subtree in each partition.
         let mut left = Vec::new();
         for &partition in &request.partitions {
             let is_held = self
@@ -157,6 +160,8 @@ impl Node {
             }
             left.extend((0..request.subtrees.len()).map(|index| (partition, index)));
         }
+
+        // The request has only brought the totals.
         if request.partitions.is_empty() {
             return self.respond_with_usage(now, peer, Some(Vec::new()), out);
         }
@@ -178,7 +183,7 @@ impl Node {
         self.measure(UsageTask::Sum(UsageSum { id, sums, left }), out);
     }
 
-    /// Takes a task back from the store.
+    /// Continues a measurement or the search after the store has made one step of it.
     pub(crate) fn on_usage_step(&mut self, now: Instant, task: UsageTask, out: &mut Vec<Effect>) {
         match task {
             UsageTask::Sum(sum) => {
@@ -235,6 +240,8 @@ impl Node {
         }
     }
 
+    /// Begins to search this node's store for collections that are large compared with the limit of
+    /// a pattern.
     fn begin_search(&mut self, now: Instant) {
         self.measuring.tasks_count += 1;
         let mut search = UsageSearch { id: self.measuring.tasks_count, ..UsageSearch::default() };
@@ -251,8 +258,22 @@ impl Node {
     }
 }
 
+/// Returns the nodes that can measure a partition, those of this region first.
+fn measuring_replicas(cluster: &ClusterState, partition: Partition) -> Vec<NodeId> {
+    // During a rebalancing, only the holders under an older layout are known to have the rows.
+    let Some(ring) = cluster.rings.as_ref().and_then(|rings| rings.iter().last()) else {
+        return Vec::new();
+    };
+    let near = ring.own_set(partition, cluster.metadata.region()).primaries;
+    let far = ring.preference(partition).primaries.iter().filter(|node| !near.contains(node));
+
+    let mut nodes: Vec<NodeId> = near.iter().chain(far).copied().collect();
+    nodes.retain(|node| cluster.peers.alive.contains(node) && !cluster.replaced.contains_key(node));
+    nodes
+}
+
 /// Shortest time between two rounds, and between two steps of a search.
 const PERIOD: Duration = Duration::from_secs(1);
-/// A search finds the collections with this part of a limit, and so each full subtree of up to so
-/// many collections.
+/// A search finds the collections that use 1/64 of a limit. So it finds every full subtree of up to
+/// 64 collections.
 const SEARCHED_PART: u64 = 64;

@@ -24,8 +24,9 @@ pub(crate) enum ListedFor {
     Gc,
 }
 
-/// The modules that wait for the store's list of partitions. Only the first one's is being read:
-/// reads end in any order, and a list that is older than its request could lack a partition.
+/// The modules that wait for the store to list its partitions. The store reads one list at a time:
+/// reads can end in any order, and a module must not get a list that was begun before its request,
+/// because that could lack a partition.
 #[derive(Debug, Default)]
 pub(crate) struct PendingLists(VecDeque<ListedFor>);
 
@@ -85,7 +86,7 @@ impl Node {
                     self.list_partitions(cx, ListedFor::Rebalancing)
                 }
                 rebalancing::Effect::ExchangeLeftovers => {
-                    if let Some(held) = self.newly_held() {
+                    if let Some(held) = self.held_data_if_changed() {
                         self.notify_repair(cx, RepairInput::Held(held));
                     }
                     self.notify_decommission(cx, decommission::Input::Changed);
@@ -123,13 +124,15 @@ impl Node {
         self.rebalancing.is_synced(&self.rebalancing_view())
     }
 
-    /// Returns whether this node has, or may have, data of partitions that it gave away and that
-    /// the owners lack.
+    /// Returns whether this node has, or may have, data of partitions that have moved to other
+    /// nodes, which these still lack.
     pub(crate) fn has_leftovers(&self) -> bool {
         let is_searching = self.routing.lists.0.contains(&ListedFor::Rebalancing);
         is_searching || !self.rebalancing.unsynced_leftovers().is_empty()
     }
 
+    /// Finds the partitions of which the store has rows. Those in the memtables are reported at
+    /// once, and those on disk when the store has read them.
     pub(crate) fn list_partitions(&mut self, cx: &mut StepContext<'_>, requester: ListedFor) {
         self.request_list(requester, cx.out);
         let unflushed = self.replica.store().unflushed_partitions().collect();
@@ -162,7 +165,8 @@ impl Node {
         self.run_store(out, |store, effects| store.list_partitions(effects));
     }
 
-    /// Tells rebalancing of the drop that the store continues after it was opened.
+    /// Tells rebalancing of the deletion of a partition that the store continues after it was
+    /// opened.
     pub(crate) fn note_resumed_drop(&mut self, cx: &mut StepContext<'_>) {
         let resumed = self.replica.store().dropping().next();
         if let Some((id, partition)) = resumed {
@@ -197,7 +201,7 @@ fn view_of<'a>(
         alive: &cluster.peers.alive,
         suspects: &cluster.peers.suspects,
         is_renewing,
-        is_proven: directory_check.is_proven(),
+        is_confirmed: directory_check.is_confirmed(),
     }
 }
 

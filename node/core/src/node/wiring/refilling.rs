@@ -1,11 +1,17 @@
 //! Tells the other replicas of a consistent key that this store has lost rows, before it gets a row
 //! back from them.
 //!
-//! A lost row can contain a vote that a proposer has yet to count. Each other replica of that
-//! majority either votes before it is asked for the row, and so gives the vote back, or afterwards,
-//! and then names the loss, which makes the lost vote void.
+//! The row of a consistent key contains this node's Paxos vote. Suppose that n1 has voted and then
+//! loses the row, while the proposer still waits for n2. If n1 restored the row from n2 before n2
+//! voted, the proposer would count two votes, although only one is stored anywhere.
+//!
+//! So n1's request names its loss, and n2 stores that before it shows the row. Either n2 has voted
+//! already, and the row brings the vote back. Or n2 votes later, and its vote names n1's loss, so
+//! that the proposer no longer counts n1.
+//!
 //! Source: docs/design/repair.md#damaged-rows.
-//! Invariant: a replica shows the row only when the loss is durable in its refill counts.
+//!
+//! Invariant: a replica shows the row only when its note of the loss is durable.
 
 use std::time::Duration;
 
@@ -16,9 +22,9 @@ use crate::node::step::StepContext;
 use crate::node::{Node, PeerTag, Requester};
 
 impl Node {
-    /// Adds this store's refill count to a request of repair, if it fetches whole rows of a
-    /// consistent keyspace.
-    pub(crate) fn naming_loss(&self, request: PeerRequest) -> PeerRequest {
+    /// Adds this store's count of losses in the partition to a request of repair, if the request
+    /// fetches whole rows of a consistent keyspace.
+    pub(crate) fn with_refill_count(&self, request: PeerRequest) -> PeerRequest {
         if let PeerRequest::Replica(read) = &request
             && is_refill(read)
             && let Some(info) = self.cluster.metadata.keyspace_by_id(read.keyspace())
@@ -80,6 +86,7 @@ impl Node {
             return Err(Refusal::UnknownView);
         }
 
+        // The note is durable from an earlier attempt.
         if self.replica.refills().latest(peer.from, partition) >= Some(store) {
             return Ok(());
         }
@@ -99,7 +106,8 @@ const fn is_refill(read: &ReplicaRequest) -> bool {
 }
 
 /// Time in which the row must be read. Guess: longer than the slowest disk that is still useful
-/// takes.
+/// takes. With less, such a disk could never deliver the row; with more, requests that were given
+/// up stay queued longer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
@@ -124,7 +132,7 @@ mod tests {
                 footprint: None,
             })
         };
-        assert_eq!(rig.node.naming_loss(get(&consistent)), get(&consistent));
+        assert_eq!(rig.node.with_refill_count(get(&consistent)), get(&consistent));
 
         let mut effects = Vec::new();
         let mut cx = rig.node.begin_step(now(), &mut effects);
@@ -133,11 +141,11 @@ mod tests {
         rig.node.end_step(cx);
         rig.perform(effects);
 
-        let told = rig.node.naming_loss(get(&consistent));
+        let told = rig.node.with_refill_count(get(&consistent));
         assert!(
             matches!(told, PeerRequest::Node(NodeRequest::Refill { store, .. }) if store.refill == RefillCount(1))
         );
-        assert_eq!(rig.node.naming_loss(get(&usual)), get(&usual));
+        assert_eq!(rig.node.with_refill_count(get(&usual)), get(&usual));
 
         let partition = consistent.partition(spread);
         let keyspace = consistent.keyspace;
@@ -156,7 +164,8 @@ mod tests {
             summarize: None,
             subtree: None,
         };
-        let told = rig.node.naming_loss(PeerRequest::Replica(ReplicaRequest::Scan(Box::new(scan))));
+        let told =
+            rig.node.with_refill_count(PeerRequest::Replica(ReplicaRequest::Scan(Box::new(scan))));
         assert!(
             matches!(told, PeerRequest::Node(NodeRequest::Refill { .. })),
             "also when it lists a range"

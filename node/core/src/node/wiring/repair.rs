@@ -42,7 +42,9 @@ pub(crate) struct Repairs {
     pub(crate) handoff: Handoff,
     pub(crate) handoff_calls: HandoffCalls,
     pub(crate) indexes: IndexExchanges,
+    /// Responds to the anti-entropy requests of other nodes, and of this one.
     server: RowServer<Requester>,
+    /// The batches of transferred rows that the store is writing, each with repair's request.
     ingests: SortedMap<IngestId, RequestId>,
     /// The inputs from which the partitions of this node were last computed.
     held_by: Option<HeldBy>,
@@ -53,7 +55,7 @@ pub(crate) struct Repairs {
 struct HeldBy {
     layouts: Vec<LayoutId>,
     keyspaces: KeyspacesByClass,
-    /// Partitions that were given away and still have rows here.
+    /// Partitions that have moved to other nodes, and still have rows here.
     leftovers: BTreeSet<Partition>,
 }
 
@@ -83,7 +85,7 @@ impl Repairs {
 }
 
 impl Node {
-    /// Passes an input to repair, and carries out the effects.
+    /// Passes an input to repair, in a step of its own.
     pub(crate) fn repair(&mut self, now: Now, input: RepairInput, out: &mut Vec<Effect>) {
         let mut cx = self.begin_step(now, out);
         cx.work.extend(self.repairs.server.expire(now.instant).into_iter().map(Work::Serve));
@@ -94,6 +96,8 @@ impl Node {
     /// Passes an input to repair, and adds the effects to the step's queue.
     pub(crate) fn notify_repair(&mut self, cx: &mut StepContext<'_>, input: RepairInput) {
         let mut effects = Vec::new();
+
+        // Repair slows down when clients keep the node busy, so it gets the load with each input.
         let memtables_bytes = self.replica.store().memtables_bytes();
         self.repairs.anti_entropy.note_load(cx.now.instant, self.requests_count, memtables_bytes);
         self.repairs.anti_entropy.note_replaced(self.cluster.replaced.keys().copied());
@@ -119,14 +123,14 @@ impl Node {
     }
 
     /// Tells repair what this node holds, if that has changed.
-    pub(crate) fn hold(&mut self, now: Now, out: &mut Vec<Effect>) {
-        if let Some(held) = self.newly_held() {
+    pub(crate) fn update_held_data(&mut self, now: Now, out: &mut Vec<Effect>) {
+        if let Some(held) = self.held_data_if_changed() {
             self.repair(now, RepairInput::Held(held), out);
         }
     }
 
     /// Returns what this node holds, if that has changed since the last call.
-    pub(crate) fn newly_held(&mut self) -> Option<HeldData> {
+    pub(crate) fn held_data_if_changed(&mut self) -> Option<HeldData> {
         let rings = self.cluster.rings.as_ref()?;
         let mut keyspaces = KeyspacesByClass::new();
         for info in self.cluster.metadata.keyspaces().values() {
@@ -141,6 +145,8 @@ impl Node {
             return None;
         }
 
+        // A leftover is a partition that has moved to other nodes. It is compared with its new
+        // owners until they have all its rows.
         let me = self.config.node;
         let mut held = HeldData::default();
         for partition in &held_by.leftovers {
@@ -155,6 +161,8 @@ impl Node {
                 },
             );
         }
+
+        // Add the partitions that this node owns.
         for class in held_by.keyspaces.keys() {
             for partition in
                 ring::partitions(*class).filter(|partition| rings.is_owner(me, *partition))
@@ -181,6 +189,8 @@ impl Node {
         from: Requester,
         request: RepairRequest,
     ) {
+        // A node that is catching up hides its partitions from others, which would take them for
+        // complete. Its own repair must see them, to find what is missing.
         let is_own = matches!(from, Requester::Repair(_));
         let view = self.rebalancing_view();
         let is_shown = |partition: &Partition| {
@@ -203,6 +213,7 @@ impl Node {
         );
     }
 
+    /// Performs an effect of the part of repair that responds to anti-entropy requests.
     pub(crate) fn route_serve(&mut self, cx: &mut StepContext<'_>, effect: ServeEffect<Requester>) {
         match effect {
             ServeEffect::Respond { to, response } => self.respond_to(cx, to, response),
@@ -266,7 +277,8 @@ impl Node {
         }
     }
 
-    /// Lets all walks begin again, also those of peers, because this node has a new incarnation.
+    /// Restarts all comparisons of Merkle trees, also those that peers drive. The store has a new
+    /// incarnation, so ranges that were found equal may not be equal any more.
     pub(crate) fn restart_walks(&mut self, now: Now, out: &mut Vec<Effect>) {
         let partitions = self.repairs.anti_entropy.partitions().collect();
         self.repairs.server.lost(&partitions);
@@ -283,6 +295,7 @@ impl Node {
         self.notify_repair(cx, RepairInput::Failed);
     }
 
+    /// Performs an effect of repair.
     pub(crate) fn route_repair(&mut self, cx: &mut StepContext<'_>, effect: RepairEffect) {
         match effect {
             RepairEffect::Request { to, request_id, deadline, request }
@@ -291,8 +304,10 @@ impl Node {
                 self.send_to_own_replica(cx, request_id, deadline, request);
             }
             RepairEffect::Request { to, request_id, deadline, request } => {
-                let call =
-                    self.without_view(deadline.since(cx.now.instant), self.naming_loss(request));
+                let call = self.call_without_view(
+                    deadline.since(cx.now.instant),
+                    self.with_refill_count(request),
+                );
                 let request = CallId { owner: Owner::Repair, number: request_id.0 }.into();
                 cx.out.push(Effect::Call { to, request, call });
             }
@@ -316,6 +331,7 @@ impl Node {
                 tracing::debug!(?partition, %from, "pulled a partition");
                 self.notify_rebalancing(cx, rebalancing::Input::Pulled { partition, from });
             }
+            // Index repair, tombstone GC and rebalancing all wait for replicas to become equal.
             RepairEffect::Equal { partition, with } => {
                 if self.repairs.indexes.exchanged(partition, with) {
                     self.repair_indexes(cx);
@@ -367,6 +383,7 @@ impl Node {
         }
     }
 
+    /// Writes a batch of transferred rows to the store.
     fn ingest(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -385,8 +402,11 @@ impl Node {
         }
     }
 
-    /// Notes that rows of these partitions are lost. A higher refill count makes earlier acks void,
-    /// and new actors keep the replica from continuing dots from before the loss.
+    /// Records that this store has lost rows of these partitions.
+    ///
+    /// Their refill counts rise, so that coordinators stop counting the acks from before the loss.
+    /// The replica also writes under new actors there: it could otherwise reuse a dot of a write
+    /// that it has lost.
     pub(crate) fn refill(&mut self, cx: &mut StepContext<'_>, partitions: &BTreeSet<Partition>) {
         self.repairs.server.lost(partitions);
         self.notify_repair(cx, RepairInput::LostRows(partitions.clone()));

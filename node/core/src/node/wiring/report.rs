@@ -18,8 +18,8 @@ use crate::node::{ClientTag, Effect, Node, NodeConfig, Requester};
 use crate::repair::RepairInput;
 use crate::report::StoreMetrics;
 use crate::report::{
-    self, Audience, GatherRequest, NodeHealth, NodeMetrics, NodeQuery, OperatorView, OwnSettings,
-    OwnState, ReportView, Topic,
+    self, Audience, NodeHealth, NodeMetrics, NodeQuery, OperatorView, OwnSettings, OwnState,
+    ReportRequest, ReportView, Topic,
 };
 use shoal_protocol::healing::Amount;
 use shoal_storage::IndexStats;
@@ -63,13 +63,15 @@ impl Node {
         PeerResponse::Members(self.report_view(now).members_report(now))
     }
 
-    /// Reports on repair, with totals. Those of a later report include the present writes.
+    /// Returns this node's report on repair, with its totals of rows. It also asks the store to
+    /// count again, so that a later report includes the present writes.
     pub(crate) fn repair_report(&mut self, now: Instant) -> PeerResponse {
         self.replica.store_mut().refresh_row_stats();
         PeerResponse::Report(Box::new(self.report_view(now).repair_report(now)))
     }
 
-    /// Checks the region of a sync. A sync from an unknown one would succeed at once.
+    /// Checks the region that an operator wants to sync from. An unknown region has nothing to
+    /// send, so the sync would seem to succeed at once.
     pub(crate) fn regions_topic(&self, sync: Option<RegionSync>) -> Result<Topic, RequestError> {
         let layouts = self.cluster.metadata.layouts();
         if let Some(RegionSync { from: Some(region), .. }) = &sync
@@ -99,18 +101,20 @@ impl Node {
     }
 
     /// Asks all nodes about a topic, on behalf of a client.
-    pub(crate) fn gather(
+    pub(crate) fn collect_reports(
         &mut self,
         now: Now,
-        request: GatherRequest<ClientTag>,
+        request: ReportRequest<ClientTag>,
         out: &mut Vec<Effect>,
     ) {
-        self.run_operator(now, report::Input::Gather(request), out);
-        self.run_operator(now, report::Input::Tick, out);
+        self.run_reports(now, report::Input::Collect(request), out);
+
+        // If no node had to be asked, the response is complete already.
+        self.run_reports(now, report::Input::Tick, out);
     }
 
-    /// Passes an input to the gatherings, and delivers everything that follows from it.
-    pub(crate) fn run_operator(
+    /// Passes an input to the report collector, and delivers everything that follows from it.
+    pub(crate) fn run_reports(
         &mut self,
         now: Now,
         input: report::Input<ClientTag>,
@@ -118,7 +122,7 @@ impl Node {
     ) {
         let mut effects = Vec::new();
         let view = view_of(&self.config, &self.cluster, &self.rebalancing, self.own_state());
-        self.gatherings.handle(now.instant, &view, input, &mut effects);
+        self.reports.handle(now.instant, &view, input, &mut effects);
 
         let mut cx = self.begin_step(now, out);
         for effect in effects {
@@ -128,14 +132,14 @@ impl Node {
                 {
                     self.respond_locally(
                         &mut cx,
-                        Requester::Gathering { number, tenant },
+                        Requester::Report { number, tenant },
                         deadline,
                         query,
                     )
                 }
                 report::Effect::Request { to, number, deadline, tenant, query } => {
-                    let request = CallId { owner: Owner::Gatherings, number }.into();
-                    let call = self.without_view(deadline.since(now.instant), query.into());
+                    let request = CallId { owner: Owner::Reports, number }.into();
+                    let call = self.call_without_view(deadline.since(now.instant), query.into());
                     cx.out.push(Effect::Call { to, request, call: PeerCall { tenant, ..call } });
                 }
                 report::Effect::Respond {
@@ -155,7 +159,7 @@ impl Node {
         self.end_step(cx);
     }
 
-    /// Responds to the request that the other nodes get, too.
+    /// Gives this node's own response to a query that the other nodes get, too.
     fn respond_locally(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -236,7 +240,7 @@ impl Node {
         ReportView {
             view: self.operator_view(),
             health: NodeHealth {
-                is_proven: self.directory_check.is_proven(),
+                is_confirmed: self.directory_check.is_confirmed(),
                 serves_relaxed: self.serves_relaxed(),
                 condition: self.condition(now),
                 awaited_links: self.awaited_links(),

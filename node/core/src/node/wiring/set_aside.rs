@@ -12,7 +12,8 @@ use crate::node::peers::calls::{Owner, ReceivedResponse};
 use crate::node::{Effect, Node};
 
 impl Node {
-    /// Logs the failure of the store. If it is final, the node begins to look for complete holders.
+    /// Logs a failure of the store. If a file is damaged beyond repair, the node begins to check
+    /// whether the other holders are complete, so that it can start empty.
     pub(crate) fn note_failure(
         &mut self,
         now: Instant,
@@ -40,6 +41,8 @@ impl Node {
             let me = self.config.node;
             let horizon = self.cluster.metadata.calendar().horizon;
             for &to in self.cluster.peers.alive.iter().filter(|node| **node != me) {
+                // Any request of repair would do: a node serves one only if its store works and is
+                // not outdated.
                 let probe = PeerRequest::Repair(RepairRequest::Sizes { flushes: false });
                 let call = PeerCall { horizon, ..PeerCall::new(PROBE_TIMEOUT, None, probe) };
                 out.push(Effect::Call {

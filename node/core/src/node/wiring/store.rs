@@ -1,5 +1,5 @@
-//! Connects the store with the modules that use it beside the replica: gives it their work, and
-//! tells them its news.
+//! Connects the store with the modules other than the replica: passes their work to it, and its
+//! events to them.
 
 use bytes::Bytes;
 use shoal_protocol::id::Actor;
@@ -48,13 +48,13 @@ impl Node {
         self.run_store(out, |store, effects| store.persist(name, bytes, effects))
     }
 
-    /// Passes an effect of the replica that is no response to the modules that it concerns.
-    pub(crate) fn on_store_news(
+    /// Passes an effect of the replica that is not a response to the modules that it concerns.
+    pub(crate) fn on_store_event(
         &mut self,
         cx: &mut StepContext<'_>,
-        news: ReplicaEffect<Requester>,
+        event: ReplicaEffect<Requester>,
     ) {
-        match news {
+        match event {
             ReplicaEffect::Respond { .. }
             | ReplicaEffect::Ack { .. }
             | ReplicaEffect::Voted { .. }
@@ -63,12 +63,16 @@ impl Node {
             ReplicaEffect::HintStored(key) => self.hint_stored(cx.now.instant, &key),
             ReplicaEffect::Leased => self.leased(cx.now, cx.out),
             ReplicaEffect::Persisted(persist_id) => {
+                // Each module checks whether the blob is the one that it waits for.
                 self.metadata_persisted(cx.now, persist_id, cx.out);
                 self.notes_persisted(cx.now, persist_id, cx.out);
                 self.record_persisted(cx, persist_id);
             }
             ReplicaEffect::Failed(failure) => {
                 self.note_failure(cx.now.instant, &failure, cx.out);
+
+                // Treat the own replica like a node that is down, so that requests go on with the
+                // others.
                 let me = self.config.node;
                 self.cluster.peers.alive.remove(&me);
 
@@ -78,6 +82,8 @@ impl Node {
                 self.repair_failed(cx);
             }
             ReplicaEffect::Reopened { damaged_records } => {
+                // The failure has ended all work in the store, and may have lost its last writes.
+                // Each module repeats what it needs.
                 self.cluster.peers.alive.insert(self.config.node);
                 self.restart_handoff(cx.now, cx.out);
                 self.note_resumed_drop(cx);

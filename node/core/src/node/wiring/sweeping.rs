@@ -1,5 +1,8 @@
 //! Connects the sweeps of this node's store with the clocks, the cluster metadata, repair, handoff
 //! and the proposer.
+//!
+//! A *sweep* is a pass over the rows that frees expired values, dropped keyspaces and purged
+//! tombstones.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +24,8 @@ impl Node {
         });
     }
 
-    /// Returns whether a value of a consistent keyspace may be overdue, because the start is
-    /// doubted.
+    /// Returns whether a value of a consistent keyspace may expire late, because the clocks are not
+    /// trusted yet after a start.
     pub(crate) fn has_late_expiries(&self, now: Instant) -> bool {
         let Some(clocks) = self.cluster.expiry_clock(now).since_start else { return false };
         let next_expiry = self.replica.store().row_stats().next_expiry;

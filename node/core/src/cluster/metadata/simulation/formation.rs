@@ -31,7 +31,7 @@ fn competing_proposals_with_too_few_members_form_exactly_one_layout() {
             World::new(seed, Setup { nodes_count: 7, expect: 3, seed_node: seed as usize % 7 });
         world.add_faults(12);
         world.run_for(RUN);
-        assert_eq!(world.formed.len(), 1, "seed {seed}: {}", world.metadata(0).standing());
+        assert_eq!(world.formed.len(), 1, "seed {seed}: {}", world.metadata(0).formation_status());
         world.assert_equal();
         let founding = &world.metadata(0).state().founding;
         rivalries += usize::from(founding.proposals.len() > 1);
@@ -100,10 +100,10 @@ fn a_node_forms_a_cluster_alone_only_if_configured_to() {
             assert!(metadata.state().formed().is_none(), "a vote was shown before it was durable");
             metadata.handle(Now::default(), MetadataInput::Persisted { version }, &mut out);
         }
-        metadata.standing()
+        metadata.formation_status()
     };
 
-    assert_eq!(run(config(1, true)), Standing::Formed);
-    assert_eq!(run(config(1, false)), Standing::FoundingNotRequested);
-    assert_eq!(run(config(3, true)), Standing::AwaitingMembers { seen: 1, expect: 3 });
+    assert_eq!(run(config(1, true)), FormationStatus::Formed);
+    assert_eq!(run(config(1, false)), FormationStatus::FoundingNotRequested);
+    assert_eq!(run(config(3, true)), FormationStatus::AwaitingMembers { seen: 1, expect: 3 });
 }
