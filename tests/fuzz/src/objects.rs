@@ -24,8 +24,8 @@ pub fn check(input: &[u8]) -> bool {
     assert_eq!(object.encode(), stored, "an object has two encodings");
     assert_eq!(delta.encode(), sent, "a delta has two encodings");
 
-    // The decoder also accepts floors and sums that no purge makes, and the laws do not hold for
-    // those.
+    // The decoder also accepts traces of tombstone GC that no real purge would leave. The laws of
+    // merging do not hold for those.
     let is_purged = |object: &Object| !object.purged_through().is_none() || object.has_sums();
     if !is_purged(&object) && !is_purged(&delta) {
         assert_eq!(merge(&object, &object), object, "merging is not idempotent");

@@ -37,7 +37,7 @@ pub fn check(input: &[u8]) -> bool {
     let mut found = Vec::new();
     inspect(&disk, STORE_ID, FLUSHED, &mut |record| found.push(record))
         .expect("the WAL was readable before");
-    // Nothing holds for the old records, because a forged header can claim that they are in the
+    // The old records cannot be checked, because a forged header can claim that they are in the
     // rows. Forged records can follow the new one, because the fuzzer knows the next epoch, which a
     // node keeps secret.
     assert!(found.contains(&appended[0]), "a restart loses the new record");

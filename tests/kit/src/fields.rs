@@ -6,7 +6,8 @@
 //! There are no dots, contexts or running totals.
 //! Units: dates and expiries are on one scale, which the caller chooses.
 //! Source: docs/design/fields.md#rules.
-//! Invariant: the model shares no code with what it judges.
+//! Invariant: the model shares no code with the implementation, so that it cannot repeat its
+//! mistakes.
 
 mod read;
 mod request;

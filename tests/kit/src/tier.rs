@@ -33,7 +33,8 @@ pub fn seeds(counts: [u64; 3]) -> Range<u64> {
 pub fn sample<T>(what: &str, sample_count: usize, cases: impl IntoIterator<Item = T>) -> Vec<T> {
     let cases = Vec::from_iter(cases);
     let all = cases.len();
-    // An odd step does not fall in with cases that repeat every two or four.
+    // With an even step, cases that alternate in a cycle of two or four would be sampled at the
+    // same point of the cycle.
     let steps = [all / sample_count, all / (3 * sample_count), 1].map(|step| step | 1);
     count(what, steps.map(|step| all.div_ceil(step)));
     cases.into_iter().step_by(steps[current()]).collect()

@@ -1,15 +1,22 @@
-//! The simulated world: the real node, engine, session and retry code, in virtual time, from a
-//! seed.
+//! The simulated cluster: the real node, storage engine, session and retry code, in virtual time,
+//! from a seed.
 //!
-//! What: `run(seed, options)` plays one history. Machines start and form a cluster, and keyspaces
-//! are created. Then clients work while the *nemesis* causes faults in links, disks, clocks and
-//! machines. At the end all faults stop, operations with unknown outcomes are repeated, and every
-//! key is read once from all replicas. The checkers compare the result with the responses that
-//! clients got.
-//! Shape: `world` has the nodes with their machines, disks and network. `client`, `workload` and
-//! `history` are the clients and their knowledge. `browsers` runs the browser client. `faults`
-//! causes faults. `ending` and `oracle` check the result.
-//! Invariants: one seeded generator, no clock, no thread; one seed gives one trace.
+//! `run(seed, options)` plays one *history*:
+//!
+//! 1. Machines start and form a cluster, and keyspaces are created (`scenario`, `admin`).
+//! 2. Clients work (`client`, `workload`), while the *nemesis* causes random faults in links,
+//!    disks, clocks and machines (`faults`). `history` records what the clients sent and received.
+//! 3. All faults stop. Operations with unknown outcomes are repeated, and every key is read once
+//!    from all replicas (`ending`).
+//! 4. The checkers compare the result with that record (`oracle`). A broken rule is a *finding*.
+//!
+//! `world` has the machines, the disks and the network. Most other modules add one kind of client
+//! or fault to a history, and their headers give the rules that they check. Three run scripts
+//! instead of random events: a `story` is a script inside an ordinary history, a `stage` is a quiet
+//! cluster that a test controls, and `paper` plays the examples of the Dynamo paper.
+//!
+//! Invariant: there is one seeded generator, no clock and no thread, so one seed gives one trace.
+//!
 //! Source: docs/design/README.md#failures.
 
 mod admin;

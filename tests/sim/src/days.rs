@@ -1,4 +1,5 @@
-//! Histories that last for weeks, to test tombstone GC. A *ledger* says what each read must show.
+//! Histories that last for weeks, to test tombstone GC. A *ledger*, a simple model of one key, says
+//! what each read must show.
 //!
 //! Shape: `Users` write items and remove them, also by copies that are days old. They repeat old
 //! writes, and send some only after days. They work on a `Cluster`: the `model` of three replicas,

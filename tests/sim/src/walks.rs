@@ -2,7 +2,8 @@
 //! gossip, layouts or clients.
 //!
 //! Shape: messages and the work of the disks happen in random order. Time passes only when nothing
-//! else is left to do. So a test can act between any two steps of a walk, and count every byte.
+//! else is left to do. A *walk* is one comparison of a partition's Merkle trees, and a *side* is
+//! one replica. A test can act between any two steps of a walk, and count every byte.
 
 pub mod history;
 mod side;
@@ -97,7 +98,7 @@ impl Replicas {
         replicas
     }
 
-    /// Tells a side that it holds all partitions, or that it has given them away.
+    /// Tells a side that it holds all partitions, or that they have moved to other nodes.
     pub fn hold(&mut self, index: usize, is_leftover: bool) {
         let holding = Holding {
             others: self.others(index).collect(),

@@ -124,7 +124,7 @@ impl<'a> Worker<'a> {
             Kind::Counter => {
                 Change::Count(i64::try_from(self.dice.between(1, 9)).expect("it is small") - 3)
             }
-            // Every element is different, because every moment is.
+            // The moment serves as the element, because no two writes have the same one.
             Kind::Register | Kind::Set | Kind::Collection => {
                 Change::Add(self.work.history().now().cast_signed())
             }

@@ -50,7 +50,7 @@ struct Arguments {
     /// flip.
     #[arg(long)]
     mix: bool,
-    /// Let a day last seconds and nodes stay away for days, so that nodes purge tombstones.
+    /// Let a day last seconds and nodes stay down for days, so that nodes purge tombstones.
     /// Includes `--mix`.
     #[arg(long)]
     days: bool,

@@ -57,8 +57,8 @@ struct BrowserContext<'a> {
 }
 
 /// Plays a short history of browsers for each seed, all on one cluster without faults. Stops at the
-/// first one with findings. `is_crowded`: one session crowds a key. Returns the world, which has
-/// the findings and the metrics.
+/// first one with findings. With `is_crowded`, a key has room for only one session, so that further
+/// writers must write without theirs. Returns the world, which has the findings and the metrics.
 #[must_use]
 pub fn on_a_quiet_cluster(seeds: Range<u64>, is_crowded: bool) -> World {
     let mut sim = quiet_with(3, 0, |scenario| {

@@ -62,9 +62,9 @@ pub(super) struct BoundWrite {
     key: usize,
     write: usize,
     bound: BoundOperation,
-    /// Whether the operation is sent without the session if its key is crowded. The oracle needs
-    /// the delta of every write to a key that is not loose, so the writers of such keys behave like
-    /// clients that cannot fall back.
+    /// Whether the operation is sent without the session if its key is crowded. For a key that only
+    /// sessions write (see `KeyKind::is_loose`), the oracle needs the delta of every write. So its
+    /// writers behave like clients that cannot fall back.
     can_fall_back: bool,
 }
 

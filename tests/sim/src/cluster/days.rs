@@ -2,11 +2,11 @@
 //! all faults happen.
 //!
 //! Shape: the users of `crate::days` work for some weeks. In addition to the faults of the
-//! scenario, nodes stay away for days, or the network is split for days while both sides take
+//! scenario, nodes stay down for days, or the network is split for days while both sides take
 //! sloppy writes and writes with one ack. Then the faults end, some keys are deleted, and all
 //! actors end.
-//! Rules: those of the ledger. At the end the horizon moves again, the replicas are equal, and no
-//! tombstone is left.
+//! Rules: each read shows what `crate::days` expects. At the end the horizon moves again, the
+//! replicas are equal, and no tombstone is left.
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ use super::world::{ClientMessage, Outcome as Ending, client_clock};
 use crate::days::{Cluster, Key, Kind, Outcome, Users};
 
 impl Scenario {
-    /// Makes days short, spreads the faults of the mix over them, and lets nodes stay away.
+    /// Makes days short, spreads the faults of the mix over them, and lets nodes stay down for
+    /// days.
     pub fn shorten_days(&mut self, dice: &mut Dice) {
         self.tombstone_gc = GcConfig { day_ms: dice.pick(&[2_000, 3_000, 5_000]) };
         self.limits = Limits::default();
@@ -43,7 +44,7 @@ impl Scenario {
         }
         self.faults.pause_ms = dice.pick(&[(200, 2_000), (2_000, 10_000), (5_000, 20_000)]);
 
-        // A second process would take the place of an original that is away.
+        // A second process would take the place of an original that is down.
         let day_ms = self.tombstone_gc.day_ms as u64;
         for _ in 0..if self.duplicates.is_empty() { dice.between(1, 3) } else { 0 } {
             let node = dice.index(self.nodes);

@@ -520,7 +520,7 @@ impl Application<'_> {
     }
 }
 
-/// Documents are dealt to these collections. The empty name stands for the keyspace with layout
+/// Documents are spread over these collections. The empty name stands for the keyspace with layout
 /// `key`.
 const COLLECTIONS: [&str; 8] = ["room", "", "room", "room:a", "room", "", "room", "hall"];
 const DOCUMENTS_COUNT: usize = 24;

@@ -171,7 +171,7 @@ impl Sim {
     pub(super) fn wait_until_serving(&mut self) -> bool {
         let leavers: Vec<NodeId> =
             self.scenario.leavers.iter().map(|node| self.world.id(*node)).collect();
-        // All nodes must reach each other again, even if they believed each other down before.
+        // All nodes must reach each other again, even those that had declared each other down.
         let is_well = |status: Status, nodes| {
             status.serving.is_ok()
                 && status.under_replicated_partitions == 0

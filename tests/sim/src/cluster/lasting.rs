@@ -1,5 +1,5 @@
-//! Lasting faults: one node of three stays away for good, and the two others must continue to
-//! serve.
+//! Lasting faults: one node of three stays unreachable for good, and the two others must continue
+//! to serve.
 //!
 //! Rules: every request that needs two replicas succeeds at both remaining nodes, within
 //! `TOGETHER_MAX` and `TRIES_MAX` attempts. A request that needs the third node never reports
@@ -23,12 +23,13 @@ use super::history::BegunRead;
 use super::scenario::COLLECTION;
 
 impl Sim {
-    /// Ends all faults, except that one node stays away. Between the random faults and this one
-    /// there is little or no time without faults.
+    /// Ends all faults, except that one node stays unreachable. Between the random faults and this
+    /// one there is little or no time without faults.
     pub(super) fn demand_progress_of_two(&mut self) {
         let third = self.world.dice.index(3);
         self.calm();
-        // A store that has given way to a second process needs both other nodes to catch up.
+        // A store that a second process of its node has replaced needs both other nodes to catch
+        // up.
         if self.world.has_early_duplicate() && !self.wait_until_serving() {
             return;
         }
@@ -36,7 +37,7 @@ impl Sim {
             self.run_for(Duration::from_millis(500));
         }
 
-        let is_gone = self.take_away(third);
+        let is_gone = self.disable_node(third);
         self.run_for(TOGETHER_MAX);
 
         let well = [(third + 1) % 3, (third + 2) % 3];
@@ -85,7 +86,7 @@ impl Sim {
     }
 
     /// Begins the fault. Returns whether the third node can no longer take part in any response.
-    fn take_away(&mut self, third: usize) -> bool {
+    fn disable_node(&mut self, third: usize) -> bool {
         let nodes = [0, 1, 2];
         let to = nodes.map(|node| (node, third));
         let from = nodes.map(|node| (third, node));
@@ -145,7 +146,7 @@ impl Sim {
         let made = match self.insist(node, &create) {
             Some(Err(RequestError::KeyspaceExists { .. })) => {
                 // An open request to a peer can delay the first creation by two seconds. That is
-                // longer than a client insists.
+                // longer than `insist` keeps trying.
                 let show = ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() });
                 self.insist(node, &show).and_then(Result::ok).or_else(|| self.demand(node, &show))
             }

@@ -20,7 +20,7 @@ pub enum Mutant {
     /// Nodes acknowledge handed-off writes without applying them, so their hints are deleted too
     /// early.
     HintDropped,
-    /// A walk skips a level.
+    /// Anti-entropy skips one level of the Merkle tree.
     SkipLevel,
     /// An anti-entropy exchange treats the second half of the partitions as equal.
     TruncatedRanges,
@@ -32,7 +32,7 @@ pub enum Mutant {
     RespondTwice,
     /// A node never responds to some requests.
     NeverRespond,
-    /// No node acknowledges a write while another node is away.
+    /// No node acknowledges a write while another node is down.
     WaitForAll,
     /// A replica responds to reads although their sender lacks a layout that the replica knows.
     ReadUnderAnyView,

@@ -1,5 +1,5 @@
-//! Tales: scenes from the literature, played by real nodes and written down so that they can be
-//! read beside the papers.
+//! The examples of the Dynamo paper, run on real nodes and written down so that they can be read
+//! beside the paper. Each one is a *tale*.
 //!
 //! Shape: a `Tale` is a script without random faults. After each step it writes down the requests
 //! between nodes that concern one key, and what every node then holds of that key. Some kinds of

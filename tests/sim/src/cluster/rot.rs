@@ -1,4 +1,4 @@
-//! Rot: bits flip on the disk of one machine while it is off.
+//! Bit rot: bits flip on the disk of one machine while it is off.
 //!
 //! Rule: damaged rows are never shown, and reads continue without them. Within a scrub period the
 //! node restores them from the other replicas. Only bits in objects and keys are flipped; the tests

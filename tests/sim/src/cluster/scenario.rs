@@ -54,7 +54,7 @@ pub struct Scenario {
     pub limits: Limits,
     /// Greatest error of wall clocks, in ms in both directions.
     pub skew_ms: u64,
-    /// Whether one node of three stays away for a while when everything else is well again.
+    /// Whether one node of three stays unreachable for a while after all other faults have ended.
     pub lasting_fault: bool,
     /// Whether all nodes lose power once more at the very end.
     pub dark_end: bool,
@@ -70,7 +70,7 @@ pub struct Scenario {
     pub scrub_period_s: usize,
     /// Limits on hints.
     pub handoff: HandoffLimits,
-    /// Limits on the pages and cuts of walks.
+    /// Limits on the pages and the snapshots of anti-entropy.
     pub repair: RepairConfig,
     pub tombstone_gc: GcConfig,
     /// Whether the nodes get thousands of requests. Then they have large WAL segments, and the
@@ -145,7 +145,7 @@ pub enum FaultKind {
     Flap,
     /// One node is cut off from all others.
     Isolate,
-    /// Links stop one by one and are freed in another order.
+    /// Links are cut one by one, and restored in another order.
     Swizzle,
     /// A node dies, with or without its last writes, and comes back.
     Crash,

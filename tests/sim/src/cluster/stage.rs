@@ -73,7 +73,7 @@ impl Stage {
         assert!(self.0.let_leave(0, node));
     }
 
-    /// Lets a node give its partitions away. It keeps running.
+    /// Lets a node leave, so that its partitions move to the others. It keeps running.
     pub fn let_leave(&mut self, node: usize) {
         self.0.scenario.leavers.push(node);
         assert!(
@@ -330,7 +330,8 @@ impl Stage {
             let proposal = Proposal { place: place(keyspace, key), write, is_failover: false };
             self.response_to(node, &ClientRequest::Data(DataRequest::Propose(proposal)))
         };
-        // Short days move the floor of stamps ahead of the clock.
+        // With short days, the oldest accepted date of an idempotency key can be ahead of the
+        // clock.
         let response = match propose(idempotency_key) {
             Err(RequestError::IdempotencyKeyRefused { idempotency_key }) => {
                 propose(idempotency_key)
@@ -521,5 +522,5 @@ pub const CONSISTENT: KeyspaceSpec = KeyspaceSpec {
 };
 /// The deadline of a request that is sent once.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// Limit on the attempts of each step of a visit.
+/// Limit on the attempts of each request that `Stage::visit` makes.
 const VISITS_MAX: usize = 20;

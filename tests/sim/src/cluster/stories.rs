@@ -28,7 +28,7 @@ pub const STORIES: &[(&str, Story)] = &[
         ends: &["1"],
         ..THREE
     }),
-    // Node 0 has the write but goes away, and node 2 has an older value. The wiped node must not
+    // Node 0 has the write but goes down, and node 2 has an older value. The wiped node must not
     // form a quorum with node 2.
     ("a_wiped_node_serves_no_reads_before_it_has_its_acknowledged_writes", Story {
         loser: Some(1),
@@ -110,7 +110,7 @@ pub const STORIES: &[(&str, Story)] = &[
         ends: &["3"],
         ..THREE
     }),
-    // When the primaries return, the node that acknowledged the write is away. Only a fallback has
+    // When the primaries return, the node that acknowledged the write is down. Only a fallback has
     // a hint, and has lost power since.
     ("hints_survive_the_restart_of_their_holder_and_are_handed_on", Story {
         steps: &[

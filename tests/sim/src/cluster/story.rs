@@ -2,9 +2,10 @@
 //! usual.
 //!
 //! Shape: the steps run in order, and concern one key of the story's own. A step names a machine by
-//! its part: first come the machines that hold the key, then the others, then those that join
-//! later. After the last step all faults end. Then all holders must hold the same object, and reads
-//! through every node must show the values in `ends`. The usual end of a history follows. Source:
+//! its *part*, a number that does not depend on the seed: first come the machines that hold the
+//! key, then the others, then those that join later. After the last step all faults end. Then all
+//! holders must hold the same object, and reads through every node must show the values in `ends`.
+//! The usual end of a history follows. Source:
 //! docs/design/README.md#failures.
 
 use std::collections::BTreeSet;
@@ -43,7 +44,7 @@ pub struct Story {
     pub class: (u8, u8, u8),
     /// Whether the acks of fallbacks count.
     pub quorum: QuorumMode,
-    /// Whether one node of three stays away at the end, and the other two must continue.
+    /// Whether one node of three stays unreachable at the end, and the other two must continue.
     pub lasting_fault: bool,
     /// Whether bits flip on one machine's disk at the end.
     pub rots: bool,

@@ -1,4 +1,4 @@
-//! Space that comes back: expired values and dropped keyspaces, in random histories.
+//! Checks in random histories that the space of expired values and dropped keyspaces is freed.
 //!
 //! Rules: once the faults have ended, no replica has the bytes of an expired value, and no node has
 //! a row or a hint of a dropped keyspace. A value that has not expired keeps its bytes, even if one
@@ -45,7 +45,8 @@ impl Sim {
 
     /// Checks that the nodes have freed what has expired or was dropped.
     pub(super) fn check_swept(&mut self) {
-        // A clock that has jumped keeps its node from taking bytes for longer than a history lasts.
+        // A clock that has jumped keeps its node from deleting expired values for longer than a
+        // history lasts.
         let expiring =
             if self.scenario.skew_ms < 1_000 { self.admin.expiring.clone() } else { Vec::new() };
         let until = self.world.now + SWEPT_WITHIN;
@@ -109,5 +110,5 @@ pub(super) fn place(keyspace: KeyspaceId, key: u32) -> Place {
 
 pub(super) const VALUE: &str = "\"a value that takes space\"";
 /// Time in which a node flushes, sweeps, and sweeps again, also on a slow disk. After a start of
-/// all nodes it doubts the clocks first.
+/// all nodes it first waits until it trusts the clocks.
 const SWEPT_WITHIN: Duration = Duration::from_secs(700);

@@ -71,7 +71,7 @@ impl Scenario {
         }
         scenario.rots &= !options.days;
         if scenario.rots {
-            // Only flushed rows can rot.
+            // Bits flip only in the rows file, so the memtables must be small enough to be flushed.
             scenario.storage.budget_bytes = 8 << 10;
         }
         scenario.limits = Limits::default();
@@ -190,7 +190,7 @@ impl TransactingClients<'_> {
         recovery
     }
 
-    /// Takes a turn on all keys, like a client that dies before it reads.
+    /// Takes its place in the queues of all keys, like a client that dies before it reads.
     fn take_turn(&mut self) {
         let Some(node) = self.coordinator() else { return };
         let Some(grant) = self.sim.world.grant_session(self.sim.scenario.clients, node) else {

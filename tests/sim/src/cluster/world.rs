@@ -117,7 +117,7 @@ enum Event {
     Pulse { pair: Pair },
     Peer(Box<Parcel>),
     Gossip { from: usize, to: usize, parcel: GossipParcel },
-    Client(Box<Letter>),
+    Client(Box<MessageToNode>),
     Gone { node: usize, boot: u32, client: usize, session: SessionGrant },
     Storage { node: usize, boot: u32, step: StorageStep },
     Boot { node: usize },
@@ -139,7 +139,7 @@ struct Parcel {
 
 /// A message from a client to a node.
 #[derive(Debug)]
-struct Letter {
+struct MessageToNode {
     client: usize,
     node: usize,
     attempt: u64,
@@ -385,7 +385,7 @@ impl World {
             Event::Iterate { node, .. } => *node,
             Event::Pulse { pair: (node, _) } | Event::Gossip { to: node, .. } => *node,
             Event::Peer(parcel) => parcel.to,
-            Event::Client(letter) => letter.node,
+            Event::Client(sent) => sent.node,
             Event::Boot { .. } | Event::BurstSent { .. } | Event::Outside(_) => return None,
         };
         Some(self.hosts[node].still_until).filter(|until| *until > self.now)
@@ -409,7 +409,7 @@ impl World {
             Event::Gossip { from, to, parcel } => {
                 self.feed(to, Input::Gossip { from: self.hosts[from].config.node, parcel });
             }
-            Event::Client(letter) => self.deliver_letter(*letter),
+            Event::Client(sent) => self.deliver_client_message(*sent),
             Event::Gone { node, boot, client, session } => {
                 self.hang_up(node, boot, client, session)
             }

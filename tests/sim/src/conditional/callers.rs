@@ -1,5 +1,5 @@
-//! Impatient clients in virtual time. Each has one open call, and repeats it while earlier attempts
-//! are still in flight.
+//! Clients with short timeouts, in virtual time. Each has one open call, and repeats it while
+//! earlier attempts are still in flight.
 //!
 //! Shape: the world sends what `due` returns to any node, and passes the responses to
 //! `on_response`.

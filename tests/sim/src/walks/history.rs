@@ -3,9 +3,9 @@
 //! Shape: side 0 walks a partition with side 1. Between its steps both sides take writes, flush,
 //! purge tombstones and lose their snapshots, and messages get lost. At a random page an `Incident`
 //! happens.
-//! Rule: at the moment at which the walk is reported as clean, the disk of each side has all that
-//! it is *owed*: what the other had synced when the walk was asked for, unless that was lost or
-//! deleted.
+//! Rule: at the moment at which the walk is reported as complete, the disk of each side has all
+//! that it is *owed*: what the other had synced when the walk was asked for, unless that was lost
+//! or deleted.
 
 use std::time::Duration;
 
@@ -31,9 +31,10 @@ pub enum Incident {
     Loss(usize),
     /// The peer gets the last writes of a day, and tombstone GC wants to settle that day.
     DayClosed,
-    /// The peer gets the last writes before its fence, and rebalancing wants to pull from it.
+    /// The peer gets the last writes before it learns of a new layout, and rebalancing wants to
+    /// pull from it.
     Fenced,
-    /// The walking side gets its last writes, and becomes a past owner.
+    /// The walking side gets its last writes, and the partition then moves to other nodes.
     GivenAway,
     /// Both sides purge deleted values.
     Horizon,
@@ -138,7 +139,7 @@ impl WalkHistory {
         Self { replicas, keys, owed }
     }
 
-    /// The walk may never end, but it must not be clean without the damaged rows.
+    /// The walk may never end, but it must not be reported as complete without the damaged rows.
     fn rot(&mut self) {
         self.owed[1].clear();
         let peer = &mut self.replicas.sides[1];

@@ -1,5 +1,6 @@
-//! A device: the host of a `Tab`. It has a database, a place for the witness and a connection, and
-//! performs the tab's actions.
+//! A device: the host of a `Tab`. It has a database and a connection, and performs the tab's
+//! actions. It also keeps the *witness*, a record outside the database by which the tab detects
+//! that the database was rolled back.
 //!
 //! Faults: a commit fails, or is cut short by a reload; the database is rolled back; the witness is
 //! lost; a write is refused. Rule, on a quiet cluster: neither a commit nor the acknowledgement of

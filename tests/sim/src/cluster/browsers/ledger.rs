@@ -27,7 +27,8 @@ pub(super) type Items = u64;
 #[derive(Debug)]
 pub(super) struct BrowserLedger {
     pub(super) backdrop: Backdrop,
-    /// Whether one session crowds a key.
+    /// Whether a key has room for only one session, so that further writers must write without
+    /// theirs.
     is_crowded: bool,
     keys: Vec<BrowserKey>,
     /// All writes, by their ids.

@@ -88,7 +88,7 @@ impl Visit {
                 cx.world.count("browser absences");
                 device.disconnect(cx);
                 self.connect_at =
-                    Some(now + device.dice.millis((0, AWAY_PACES_MAX * self.pace_ms)));
+                    Some(now + device.dice.millis((0, OFFLINE_PACES_MAX * self.pace_ms)));
             }
             3..=8 => device.disconnect(cx),
             9..=14 => device.reload(cx),
@@ -103,8 +103,9 @@ impl Visit {
 
 /// Steps of one user. They take about 25 paces.
 const STEPS_COUNT: usize = 100;
-/// Longest absence. As days, that is more than a session and its tombstones last.
-const AWAY_PACES_MAX: u64 = 14;
+/// Longest time offline, in paces. In a history of days, that is longer than a session and its
+/// tombstones last.
+const OFFLINE_PACES_MAX: u64 = 14;
 /// Time between the end of the steps and the last connection.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 /// Shortest delay of a timer, so that time passes even if a tab always asks for a tick.

@@ -1,9 +1,10 @@
 //! A search: one query, count or scan with the pages that it got, and their check against the
 //! ledgers.
 //!
-//! Rules: each row is a reading of its document, and matches. Positions ascend. A document that
-//! matches in all readings, by the same write, comes exactly once. The check ignores indexes,
-//! because they must not change the rows.
+//! Rules: each row is a *reading* of its document (one of the states that `ledger` allows a quorum
+//! read to show), and matches. Positions ascend. A document that matches in all readings, by the
+//! same write, comes exactly once. The check ignores indexes, because they must not change the
+//! rows.
 //! Source: docs/design/queries.md.
 
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 //! without a session.
 //!
 //! Shape: some bound writes are held back, so that they are concurrent with later ones. Each is
-//! repeated until it is settled.
+//! repeated until it is *settled*: acknowledged by a strict quorum.
 
 use std::time::Duration;
 
@@ -236,7 +236,7 @@ impl Edit {
 
 fn draw_value(dice: &mut Dice) -> serde_json::Value {
     match dice.index(100) {
-        // So many terms make a row wild.
+        // A row with so many terms is not indexed by them. Every lookup returns it instead.
         0 => (-260..2).collect(),
         1..=15 => (0..dice.index(4)).map(|_| draw_scalar(dice)).collect(),
         _ => draw_scalar(dice),

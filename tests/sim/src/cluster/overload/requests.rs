@@ -192,7 +192,8 @@ impl Dataset {
                 operate(self.key("counters", task % MAPS_COUNT), operation)
             }
             RequestKind::ColdPatch => {
-                // With equal strides, the tasks would form convoys that share their reads.
+                // If all tasks stepped through the keys alike, they would soon ask for the same
+                // rows, and share their disk reads.
                 operate(
                     self.key("cold", (task + round * (2 * task + 1)) % COLD_COUNT),
                     update("n", INCREMENT),

@@ -47,7 +47,8 @@ impl Scenario {
         self.limits = Limits::default();
         self.tighten_repair();
 
-        // Their checkers expect that any read shows any write.
+        // The checkers of these clients expect a read in any region to show every acknowledged
+        // write.
         let is_global = options.days || options.documents;
         let (n, r, w) = dice.pick(&[(3, 0, 0), (3, 0, 0), (3, 0, 0), (3, 1, 3)]);
         for (_, spec) in &mut self.keyspaces {
@@ -63,7 +64,7 @@ impl Scenario {
             self.rots = dice.percent(20);
         }
         if self.rots {
-            // Only flushed rows can rot.
+            // Bits flip only in the rows file, so rows must be flushed.
             self.scrub_period_s = 20;
             self.storage.budget_bytes = 8 << 10;
         }

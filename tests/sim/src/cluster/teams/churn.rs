@@ -120,7 +120,7 @@ impl Guest {
         let now = teams.world().now;
         for slot in 0..self.open.len() {
             if let Some((number, sent)) = self.open[slot] {
-                // Impatient repetitions leave earlier attempts in flight.
+                // A change is repeated early, so that earlier attempts are still in flight.
                 let patience = if slot == 0 { DEADLINE / 8 } else { DEADLINE };
                 match teams
                     .responses

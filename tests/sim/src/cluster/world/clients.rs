@@ -13,7 +13,7 @@ use shoal_protocol::feature::Features;
 use shoal_protocol::id::RequestId;
 
 use super::tenants::NEIGHBOUR;
-use super::{ClientMessage, Event, Letter, Outcome, Outside, World};
+use super::{ClientMessage, Event, MessageToNode, Outcome, Outside, World};
 use crate::cluster::mutant::Mutant;
 
 /// An open connection of a client to a node.
@@ -44,7 +44,7 @@ impl World {
         if let Some(after) = self.network.delay(&mut self.dice, pair) {
             self.agenda.plan(
                 self.now + after,
-                Event::Client(Box::new(Letter { client, node, attempt, message })),
+                Event::Client(Box::new(MessageToNode { client, node, attempt, message })),
             );
         }
         true
@@ -97,8 +97,8 @@ impl World {
         self.tell(after, client, attempt, Outcome::Lost);
     }
 
-    pub(super) fn deliver_letter(&mut self, letter: Letter) {
-        let Letter { client, node, attempt, message } = letter;
+    pub(super) fn deliver_client_message(&mut self, sent: MessageToNode) {
+        let MessageToNode { client, node, attempt, message } = sent;
         let now = self.clock(node);
         let principal = self.principal(client);
         let Some(process) = &mut self.hosts[node].process else {

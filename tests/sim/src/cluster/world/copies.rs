@@ -2,15 +2,15 @@
 //!
 //! Shape: the world notes which keys each node writes to its stores. Three rules follow:
 //!
-//! - A past owner deletes a key only when N other nodes have stored it.
+//! - A node that no longer owns a key deletes it only when N other nodes have stored it.
 //! - Once all replicas have a key, some active layout always has only holders that have stored it.
 //!   So even a read with r = 1 finds the key.
 //! - A holder that began with an empty disk reports under-replicated partitions until it has stored
 //!   such a key.
 //!
-//! In the first two, a node counts if it has ever stored the key, because lost disks are no part of
-//! a plan. The first keys of every keyspace are followed, until it is dropped or their rows may
-//! end. A check sends no message and draws no random number.
+//! In the first two, a node counts if it has ever stored the key, because the rules are about
+//! planned changes, not about lost disks. The first keys of every keyspace are followed, until it
+//! is dropped or their rows may end. A check sends no message and draws no random number.
 //! Source: docs/design/layouts.md#rebalancing.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,7 +5,9 @@
 //! of the objects in them. So work costs the same whether it runs at once or after a wait in a
 //! queue. Work that leaves no effect is free.
 //! Units: the times are guesses for a machine that is about six times slower than a real one, so
-//! that a few thousand requests a second saturate it. Source: docs/decisions/0083.
+//! that a few thousand requests a second saturate it. With shorter times, a test would have to
+//! simulate more requests to cause an overload. With longer ones, timeouts would fire in a cluster
+//! that is not overloaded. Source: docs/decisions/0083.
 
 use std::time::Duration;
 

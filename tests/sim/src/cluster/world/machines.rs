@@ -76,8 +76,8 @@ impl World {
         for duplicate in self.nodes()..self.hosts.len() {
             self.crash(duplicate);
             self.hosts[duplicate].is_lost = true;
-            // The original process may have given way to the other one. Then an operator has to
-            // start it again, which happens here.
+            // The original process may have stopped serving in favour of its duplicate. Then an
+            // operator has to start it again, which happens here.
             if let Some(original) = self.profile.loser {
                 self.halt(original);
             }

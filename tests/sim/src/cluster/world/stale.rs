@@ -2,10 +2,10 @@
 //! node.
 //!
 //! docs/decisions/0016 lists the cases that nodes cannot detect: a copy, while no node can ask the
-//! original process; and an older disk, while all nodes that know its later state are away. When a
-//! history reaches such a case, the world ends the stale process and counts the case. Otherwise
-//! such histories would only show known losses. If a node could have detected the stale disk and
-//! did not, the history continues, and the checkers find what clients miss.
+//! original process; and an older disk, while all nodes that know its later state are unreachable.
+//! When a history reaches such a case, the world ends the stale process and counts the case.
+//! Otherwise such histories would only show known losses. If a node could have detected the stale
+//! disk and did not, the history continues, and the checkers find what clients miss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -280,7 +280,7 @@ impl World {
     }
 
     /// Ends a process that serves from a stale disk if no reachable node could have told it so.
-    /// Without random faults this cannot happen to a copy: scripts let nodes stay away only if
+    /// Without random faults this cannot happen to a copy: scripts let nodes stay down only if
     /// there is no second process.
     pub(super) fn end_unrecognized(&mut self, node: usize) {
         let is_copy = self.is_copy(node) && !self.profile.faults.kinds.is_empty();

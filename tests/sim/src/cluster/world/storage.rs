@@ -27,7 +27,7 @@ pub(super) struct Storage {
     last_done: BTreeMap<u8, Instant>,
 }
 
-/// An storage thread of the engine.
+/// A storage thread of the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::cluster) enum StorageThread {
     Wal,
@@ -57,7 +57,7 @@ pub(super) struct IoQueue {
 /// A step of the storage threads.
 #[derive(Debug)]
 pub(super) enum StorageStep {
-    /// An storage thread performs effects from its queue.
+    /// A storage thread performs effects from its queue.
     Work(StorageThread),
     /// The node receives a completion.
     Done(Box<StoreDone>),

@@ -14,10 +14,11 @@ use shoal_protocol::client::{
 use shoal_protocol::conditional::Proposal;
 use shoal_protocol::id::Tenant;
 
-use super::{ClientMessage, Letter, World};
+use super::{ClientMessage, MessageToNode, World};
 
 impl World {
-    /// Returns the operator, in the guise of one of four tenants of two credentials.
+    /// Returns a principal with all rights, whose work is charged to one of four tenants of two
+    /// credentials.
     pub(super) fn draw_principal(&mut self) -> Arc<Principal> {
         let (credential, weight) = self.dice.pick(&[("small", 20), ("large", 300)]);
         let tenant =
@@ -53,7 +54,7 @@ impl World {
         let call =
             Box::new(ClientCall { deadline_ms, request: ClientRequest::Batch(reads.collect()) });
         let attempt = self.trace.events();
-        self.deliver_letter(Letter {
+        self.deliver_client_message(MessageToNode {
             client: NEIGHBOUR,
             node,
             attempt,

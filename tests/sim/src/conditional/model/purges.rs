@@ -1,7 +1,7 @@
 //! Scripted histories of one key that is purged, on the model's real proposers and votes.
 //!
-//! Shape: a script holds messages back while days pass, which chance would hardly do. It plays the
-//! rounds of tombstone GC itself.
+//! Shape: a script holds messages back while days pass, which a random history would hardly ever
+//! do. It plays the rounds of tombstone GC itself.
 //! Source: docs/design/conditional-writes.md#purge.
 
 use std::time::Duration;
