@@ -1,10 +1,17 @@
 //! The server: runs a node on a real machine, with the sockets, files, threads and clocks that
 //! cores must not use.
 //!
-//! Shape: connection tasks send their messages to the event loop. It turns them, the results
-//! of disk work and expired deadlines into `Input`s of `shoal_core::node::Node`, and performs the
+//! Shape: connection tasks send their messages to the event loop. It turns them, the results of
+//! disk work and expired deadlines into `Input`s of `shoal_core::node::Node`, and performs the
 //! `Effect`s that come back. Begin with [`Server`]. [`testing::Cluster`] starts several servers
 //! inside a test.
+//!
+//! Invariants:
+//! - The server decides nothing that a core could decide. The simulator runs the cores without the
+//!   server, so a decision made here is not tested there.
+//! - Every channel has a limit with a name, because a queue without one fills the memory when its
+//!   reader is slow. The exceptions are the queues of `storage_threads` and the commands of
+//!   `io_threads`, which the open requests bound, and the rare changes of the `address_book`.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,

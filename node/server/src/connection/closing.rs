@@ -12,13 +12,13 @@ use crate::tls::PeerIdentity;
 /// Closes a connection after its conversation has ended. After a goodbye, the other end gets some
 /// time to read it and close first.
 pub(crate) async fn close(connection: &Connection, end: &LinkEnd) {
-    if matches!(end, LinkEnd::GoodbyeSaid) {
+    if matches!(end, LinkEnd::GoodbyeSent) {
         let _ = timeout(GOODBYE_WITHIN, connection.closed()).await;
     }
     match end {
         LinkEnd::SlowReader { .. } | LinkEnd::StalledReader { .. } => {
             // Clients could fill the log with such lines.
-            if PeerIdentity::of(connection).is_nodes() {
+            if PeerIdentity::of(connection).belongs_to_a_node() {
                 info!(to = %connection.remote_address(), %end, "connection ended");
             }
             connection.close(SLOW_READER, end.to_string().as_bytes());
@@ -26,8 +26,8 @@ pub(crate) async fn close(connection: &Connection, end: &LinkEnd) {
         LinkEnd::Closed
         | LinkEnd::Failed(_)
         | LinkEnd::Refused(_)
-        | LinkEnd::Dismissed(_)
-        | LinkEnd::GoodbyeSaid
+        | LinkEnd::RefusedByPeer(_)
+        | LinkEnd::GoodbyeSent
         | LinkEnd::Dropped
         | LinkEnd::Untrusted(_)
         | LinkEnd::Stopping => connection.close(CLOSED, b""),

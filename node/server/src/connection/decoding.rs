@@ -1,7 +1,8 @@
 //! Decodes the requests of native clients and browsers, and checks their size.
 //!
-//! Invariant: the thread of a connection decodes only simple requests. The others are decoded on
-//! another thread, where clients are served round robin.
+//! Invariant: the thread of a connection decodes only requests that are cheap to decode, because it
+//! serves many other connections. The others are decoded on another thread, where clients are
+//! served round robin.
 
 use bytes::Bytes;
 use shoal_protocol::causality::EncodedContext;
@@ -83,7 +84,9 @@ pub(crate) fn list_bytes(request: &ClientRequest) -> usize {
     }
 }
 
-/// Largest request that is not about data, in bytes. Guess: a credential with many large grants.
+/// Largest request that is not about data, in bytes. Guess: a credential with many large grants. A
+/// smaller limit would refuse those; a larger one lets a single request hold up the event loop for
+/// longer.
 const COMMAND_BYTES_MAX: u32 = 128 << 10;
 /// Memory of a decoded context beside its bytes: its place in a list, and an allocation.
 const CONTEXT_BYTES: usize = 96;

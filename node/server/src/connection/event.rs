@@ -134,7 +134,8 @@ pub(crate) enum Event {
     /// The link was too full for a `Command::Call`. If that asked for changes,
     /// `Command::ForgetUnsent` must follow.
     NotSent { link: OutboxId, to: NodeId, request: RequestId, watch_number: Option<u64> },
-    /// An I/O thread has panicked, or a task without which the node would be deaf.
+    /// An I/O thread has panicked, or a task that the node cannot work without, such as the one
+    /// that accepts connections.
     Panicked,
 }
 
@@ -227,7 +228,8 @@ impl EventSender {
     pub(crate) fn perform(&self, id: OutboxId, command: Command) {
         let outcome = self.outboxes.borrow_mut().perform(id, command);
         if let Some(event) = outcome {
-            // Gossip waits for its input. Refusals take the way of responses.
+            // Only gossip produces an input here, and it must not wait behind requests. A refusal
+            // uses the channel of the responses.
             if matches!(event, Event::Input(_)) {
                 self.with_priority().send_soon(event);
             } else {
@@ -256,8 +258,7 @@ impl EventSender {
     }
 
     /// Wraps a task that must run as long as the node does. If it panics, the node ends. The
-    /// runtime
-    /// would only drop the task, which is right for that of a single incoming connection.
+    /// runtime would only drop the task, which is right for that of a single incoming connection.
     pub(crate) fn essential<F: Future<Output = ()>>(
         &self,
         task: F,
@@ -331,7 +332,7 @@ impl Drop for OpenOutbox {
 }
 
 /// Most messages that wait for the event loop. Guess: several batches, so that the loop need not
-/// wait until a sender wakes up.
+/// wait until a sender wakes up. A longer queue would only add memory and delay under overload.
 const EVENTS_COUNT_MAX: usize = 4_096;
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub(crate) async fn gossip(
     let sender = &sender.with_priority();
     let outbox = sender.open_outbox(RemoteKind::Peer);
     let id = outbox.id;
-    let met = Cell::new(None);
+    let accepted_node = Cell::new(None);
 
     let conversation = async {
         let mut frames = Frames::new(receive, PEER_HELLO_BYTES_MAX);
@@ -59,7 +59,9 @@ pub(crate) async fn gossip(
         let verdict =
             sender.request(|verdict| Event::GossipUp { id, hello, is_incoming, verdict }).await?;
         verdict.map_err(LinkEnd::Refused)?;
-        met.set(Some(node));
+        accepted_node.set(Some(node));
+
+        // Both loops end only with an error.
         let (never, _) = tokio::try_join!(
             receive_packets(connection, node, sender),
             receive_messages(frames, node, sender)
@@ -68,11 +70,11 @@ pub(crate) async fn gossip(
     };
 
     let end = run(&outbox, send, conversation).await;
-    if let Some(node) = met.get() {
+    if let Some(node) = accepted_node.get() {
         // The send fails only if the node is stopping, which needs no handling.
         let _ = sender.send(Event::GossipGone { node, id }).await;
     }
-    (met.get().is_some(), end)
+    (accepted_node.get().is_some(), end)
 }
 
 /// Exchanges the hellos and returns that of the other end. If the other end has opened the
@@ -85,11 +87,8 @@ async fn exchange_hellos(
 ) -> Result<PeerHello, LinkEnd> {
     let hello: PeerHello = match opened {
         Opened::Here(_) => {
-            send_frame(
-                outbox,
-                FrameKind::Hello,
-                &sender.request(|reply_to| Event::OwnHello { reply_to }).await?,
-            )?;
+            let own_hello = sender.request(|reply_to| Event::OwnHello { reply_to }).await?;
+            send_frame(outbox, FrameKind::Hello, &own_hello)?;
             frames.first(FrameKind::Welcome).await?
         }
         Opened::There => frames.first(FrameKind::Hello).await?,

@@ -1,13 +1,34 @@
-//! The conversations on long-lived streams: a hello from each end, then frames of many requests
-//! mixed.
+//! The protocol on an open connection: a handshake, and then the frames of many requests.
 //!
-//! Shape: there is one function for each role: serving a client, serving a peer, and calling a
-//! peer. The first is generic over the stream, so QUIC, WebTransport and WebSockets share it. Peers
-//! use further `streams`.
+//! A *frame* is one message, with its length, its kind and a request id. Responses carry the id of
+//! their request, so they can come in any order.
+//!
+//! ```text
+//! dialing end                      accepting end
+//!   Hello        ---------------->
+//!                <----------------   Welcome, or Goodbye with the reason
+//!   Request 1, 2 ---------------->
+//!                <----------------   Response 2, 1
+//! ```
+//!
+//! There is one function for each role:
+//! - `serve_client` reads a client's requests. Begin there. It is generic over the stream, so QUIC,
+//!   WebTransport and WebSockets share it.
+//! - `serve_peer` reads the requests of a node that has dialed this one.
+//! - `call_peer` reads the responses of a node that this one has dialed.
+//!
+//! A connection between two nodes is called a *link*. Requests cross it in one direction, so each
+//! pair of nodes has two. Links use further `streams`.
+//!
+//! These functions only read. They pass what they have decoded to the event loop, as an `Event`.
+//! The event loop's responses are encoded into the connection's `Outbox`, which `run` writes out.
+//!
 //! Source: docs/design/wire.md#frames.
-//! Invariants: a frame is read only if its announced length is allowed. Malformed frames end the
-//! connection with a goodbye that contains the reason. A malformed body in a complete frame only
-//! fails its own request.
+//! Invariants:
+//! - A frame is read only if its announced length is allowed, so the other end cannot make this
+//!   node allocate without bound.
+//! - A malformed frame ends the connection, with a goodbye that contains the reason. A malformed
+//!   body in a complete request only fails that request, because the next frame can still be found.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -17,6 +38,7 @@ use std::time::Duration;
 use quinn::{Connection, RecvStream, SendStream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use shoal_core::admission::Account;
 use shoal_core::node::{Caller, ConnectionId, Input, LinkId};
 use shoal_protocol::client::{
     ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest,
@@ -27,18 +49,17 @@ use shoal_protocol::frame::{
     CLIENT_FRAME_BYTES_MAX, Frame, FrameError, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX,
 };
 use shoal_protocol::id::{NodeId, RequestId, Tenant};
-use shoal_protocol::peer::{
-    PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
-};
+use shoal_protocol::peer::{PeerCall, PeerHello, PeerResponse, Refusal};
 use shoal_protocol::trace::TraceParent;
 use shoal_protocol::watch::WatchRequest;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
 
 use super::decoding::{decode_call, list_bytes};
-use super::event::{AdmittedClient, Event, EventSender};
-use super::load::{RemoteKind, is_large, take_large};
+use super::event::{AdmittedClient, Event, EventSender, OpenOutbox};
+use super::load::{RemoteKind, is_large, reserve_and_read};
 use super::outbox::{Admission, FrameTooLarge, LinkEnd, Outbox};
+use super::outboxes::watch_request;
 use super::streams::run_streams;
 use crate::auth::PresentedCredentials;
 use crate::limits::connection_limit::ConnectionPermit;
@@ -61,48 +82,72 @@ where
 {
     let outbox = sender.open_outbox(RemoteKind::Client);
     let connection = ConnectionId(outbox.id.0);
-    // This future is dropped when the connection loses its permit.
+    // This future can be dropped at any `await`, as when the connection loses its permit to another
+    // client. The guard tells the event loop of the end in every case.
     let _end = ClientEnd { connection, outbox: &outbox, sender };
 
     let conversation = async {
         let mut frames = Frames::new(Stepped(reader), CLIENT_HELLO_BYTES_MAX);
-        let hello: ClientHello = frames.first(FrameKind::Hello).await?;
-        frames.allow(CLIENT_FRAME_BYTES_MAX);
-
-        let features = hello.features;
-        let credentials =
-            PresentedCredentials::new(hello.access_token.clone(), is_private, permit.address());
-        sender.signatures.check(&credentials);
-        let verdict = sender
-            .request(|verdict| Event::ClientHello { connection, hello, credentials, verdict })
-            .await?;
-        let AdmittedClient { welcome, principal, account } = verdict.map_err(LinkEnd::Refused)?;
-        outbox.bill(&account);
-        if let Err(error) = permit.belongs_to(&account) {
-            sender.send(Event::ClientThrottled(principal, error.clone())).await?;
-            return Err(LinkEnd::Refused(error));
-        }
-        let caller = Caller { session: welcome.session.actor, principal, features };
+        let caller = accept_client(&mut frames, is_private, permit, &outbox, sender).await?;
         let client = ConnectedClient { connection, caller };
-        send_frame(&outbox, FrameKind::Welcome, &welcome)?;
 
         loop {
+            // Backpressure: a client that has used up its share of the memory must read its
+            // responses before more of its requests are read.
             outbox.until_responses_fit().await;
-            // One read can bring thousands of requests.
+            // One read can bring thousands of requests. Let other connections run between them.
             step().await;
-            let mut frame = frames.next_within(&outbox).await?;
+            let mut frame = frames.next_from_client(&outbox).await?;
+
             // A request that belongs to a trace follows a frame with its `traceparent`.
             let mut parent = None;
             if frame.kind == FrameKind::Trace {
-                parent = Some(decode::<String>(&frame)?.parse().map_err(bad)?);
-                frame = frames.next_within(&outbox).await?;
+                parent = Some(decode_trace_parent(&frame)?);
+                frame = frames.next_from_client(&outbox).await?;
             }
+
             expect(&frame, FrameKind::Request)?;
-            take_client_call(frame, parent, &client, &outbox, sender).await?;
+            receive_client_call(frame, parent, &client, &outbox, sender).await?;
         }
     };
 
     run(&outbox, writer, conversation).await
+}
+
+/// Performs the handshake with a client: reads its hello, has it authenticated, and queues the
+/// welcome. Returns who the client is.
+async fn accept_client<R: AsyncRead + Unpin>(
+    frames: &mut Frames<R>,
+    is_private: bool,
+    permit: &ConnectionPermit,
+    outbox: &OpenOutbox,
+    sender: &EventSender,
+) -> Result<Caller, LinkEnd> {
+    let hello: ClientHello = frames.first(FrameKind::Hello).await?;
+    frames.allow(CLIENT_FRAME_BYTES_MAX);
+    let features = hello.features;
+
+    // The event loop decides whether the token is valid. Its signature is checked here, because
+    // that is slow, and the event loop serves all clients.
+    let credentials =
+        PresentedCredentials::new(hello.access_token.clone(), is_private, permit.address());
+    sender.signatures.check(&credentials);
+    let connection = ConnectionId(outbox.id.0);
+    let verdict = sender
+        .request(|verdict| Event::ClientHello { connection, hello, credentials, verdict })
+        .await?;
+    let AdmittedClient { welcome, principal, account } = verdict.map_err(LinkEnd::Refused)?;
+
+    // From now on, the connection and its memory count against the limits of the client's tenant.
+    // The tenant may have too many connections already.
+    outbox.charge_to(&account);
+    if let Err(error) = permit.belongs_to(&account) {
+        sender.send(Event::ClientThrottled(principal, error.clone())).await?;
+        return Err(LinkEnd::Refused(error));
+    }
+
+    send_frame(outbox, FrameKind::Welcome, &welcome)?;
+    Ok(Caller { session: welcome.session.actor, principal, features })
 }
 
 /// Serves a node that has dialed this one, until its stream ends.
@@ -119,27 +164,32 @@ pub(crate) async fn serve_peer(
         let mut frames = Frames::new(reader, PEER_HELLO_BYTES_MAX);
         let hello: PeerHello = frames.first(FrameKind::Hello).await?;
         frames.allow(PEER_FRAME_BYTES_MAX);
+
+        // The hello only claims a node id. The TLS certificate proves it.
         let from = hello.member.node;
         PeerIdentity::of(connection).check_node(from).map_err(LinkEnd::Refused)?;
 
+        // The event loop accepts or refuses the node. It returns this node's hello, as the welcome.
         let source = connection.remote_address().ip();
         let verdict =
             sender.request(|verdict| Event::PeerHello { link, source, hello, verdict }).await?;
-        send_frame(&outbox, FrameKind::Welcome, &verdict.map_err(LinkEnd::Refused)?)?;
+        let own_hello = verdict.map_err(LinkEnd::Refused)?;
+        send_frame(&outbox, FrameKind::Welcome, &own_hello)?;
 
         let take = async |frame: Frame| {
             if frame.kind == FrameKind::Trace {
-                let text: String = decode(&frame)?;
-                let parent = text.parse().map_err(bad)?;
+                let parent = decode_trace_parent(&frame)?;
                 return sender.send(Event::Trace { link, request: frame.request, parent }).await;
             }
             expect(&frame, FrameKind::Request)?;
-            take_peer_call(frame, link, from, &outbox, sender).await
+            receive_peer_call(frame, link, from, &outbox, sender).await
         };
         run_streams(connection, frames, &outbox, take).await
     };
 
     let end = run(&outbox, writer, conversation).await;
+
+    // The send fails only if the node is stopping, which needs no handling.
     let _ = sender.send(Event::LinkGone { link }).await;
     end
 }
@@ -161,6 +211,8 @@ pub(crate) async fn call_peer(
     sender: &EventSender,
 ) -> LinkEnd {
     let outbox = sender.open_outbox(RemoteKind::Peer);
+
+    // Set once `Event::PeerUp` is about to be sent, so that `Event::PeerDown` follows it.
     let announced = Cell::new(None);
 
     let conversation = async {
@@ -172,11 +224,11 @@ pub(crate) async fn call_peer(
         PeerIdentity::of(connection).check_node(hello.member.node).map_err(LinkEnd::Refused)?;
 
         match purpose {
+            // The event loop notes who is at the seed's address, and a link is dialed separately.
             DialPurpose::Find { seed } => {
-                sender
-                    .request(|verdict| Event::Found { hello, seed, verdict })
-                    .await?
-                    .map_err(LinkEnd::Refused)?;
+                let verdict =
+                    sender.request(|verdict| Event::Found { hello, seed, verdict }).await?;
+                verdict.map_err(LinkEnd::Refused)?;
                 Err(LinkEnd::Closed)
             }
             DialPurpose::Link { node } if hello.member.node == node => {
@@ -185,8 +237,10 @@ pub(crate) async fn call_peer(
                     .request(|verdict| Event::PeerUp { link: outbox.id, hello, verdict })
                     .await?;
                 verdict.map_err(LinkEnd::Refused)?;
+
+                // The event loop now queues requests in the outbox. Only responses arrive here.
                 run_streams(connection, frames, &outbox, async |frame| {
-                    take_response(frame, node, sender).await
+                    receive_response(frame, node, sender).await
                 })
                 .await
             }
@@ -202,7 +256,8 @@ pub(crate) async fn call_peer(
     end
 }
 
-/// Runs a conversation and its writer until one of them ends or the outbox is killed.
+/// Runs both directions of a connection: `conversation` reads, while the outbox is written to
+/// `writer`. Returns when either has ended, or the outbox is killed.
 pub(crate) async fn run<W>(
     outbox: &Outbox,
     mut writer: W,
@@ -211,7 +266,7 @@ pub(crate) async fn run<W>(
 where
     W: AsyncWrite + Unpin,
 {
-    let talk = async {
+    let read = async {
         let Err(end) = conversation.await;
         if let LinkEnd::Refused(error) = &end {
             outbox.end_with(error);
@@ -222,8 +277,10 @@ where
         Err::<Infallible, _>(end)
     };
     let write = async { Err::<Infallible, _>(outbox.drain_into(&mut writer).await) };
-    let dead = async { Err::<Infallible, _>(outbox.until_dead().await) };
-    let Err(end) = tokio::try_join!(talk, write, dead);
+    let killed = async { Err::<Infallible, _>(outbox.until_dead().await) };
+
+    // All three can only fail, so this returns the first reason for the end.
+    let Err(end) = tokio::try_join!(read, write, killed);
     end
 }
 
@@ -248,7 +305,9 @@ struct ConnectedClient {
     caller: Caller,
 }
 
-async fn take_client_call(
+/// Decodes a client's request, and passes it to the event loop. A request that is malformed or
+/// above a limit gets its error from here, so it costs the event loop nothing.
+async fn receive_client_call(
     frame: Frame,
     parent: Option<TraceParent>,
     ConnectedClient { connection, caller }: &ConnectedClient,
@@ -256,53 +315,76 @@ async fn take_client_call(
     sender: &EventSender,
 ) -> Result<(), LinkEnd> {
     let request = frame.request;
-    let refuse = |error: RequestError| {
-        sender.request_times().refused(&error);
-        send_response(outbox, request, &Err::<ClientResponse, _>(error))
-    };
 
-    let overloaded = |resource| match outbox.account() {
-        Some(account) => account.refuse(RequestError::overloaded(resource)),
-        None => RequestError::overloaded(resource),
-    };
+    // Admission control comes before decoding, and goes by the length of the frame.
+    let capacity = admit(&frame, None, outbox)?;
+    if capacity == Capacity::No {
+        return refuse_client_call(request, overloaded(outbox, Resource::Requests), outbox, sender);
+    }
 
-    let is_in_doubt = match admit(&frame, None, outbox)? {
-        Capacity::Yes => false,
-        Capacity::No => return refuse(overloaded(Resource::Requests)),
-        Capacity::OnlyForStatus => true,
-    };
-
-    let has_capacity = |call: &ClientCall| {
-        if is_in_doubt {
-            call.request == ClientRequest::Cluster(ClusterRequest::Status)
-                && outbox.admit_beyond_share(request)
-        } else {
-            outbox.enlarge(request, list_bytes(&call.request))
-        }
-    };
     let error = match decode_call(frame.body, caller.principal.tenant, &sender.decoder).await {
-        Ok(call) if has_capacity(&call) => {
-            let place = sender.reserve().await?;
+        Ok(call) if admit_decoded(request, &call, capacity, outbox) => {
+            // This waits while the event loop's channel is full, so the connection is not read
+            // meanwhile.
+            let slot = sender.reserve().await?;
             let input = Input::ClientCall {
                 connection: *connection,
                 request,
                 caller: caller.clone(),
                 call,
             };
-            place.send(match parent {
+            slot.send(match parent {
                 Some(parent) => Event::TracedCall { input: Box::new(input), parent },
                 None => Event::Input(input),
             });
             return Ok(());
         }
-        Ok(_) => overloaded(Resource::Memory),
+        Ok(_) => overloaded(outbox, Resource::Memory),
         Err(error) => error,
     };
-    outbox.settle(request);
-    refuse(error)
+
+    // The event loop will not respond, so the request must stop counting as open here.
+    outbox.close_request(request);
+    refuse_client_call(request, error, outbox, sender)
 }
 
-async fn take_peer_call(
+/// Makes the second check of admission control, for which the content of the request is needed.
+fn admit_decoded(
+    request: RequestId,
+    call: &ClientCall,
+    capacity: Capacity,
+    outbox: &Outbox,
+) -> bool {
+    // An operator must still be able to ask an overloaded node for its status.
+    if capacity == Capacity::OnlyForStatus {
+        return call.request == ClientRequest::Cluster(ClusterRequest::Status)
+            && outbox.admit_beyond_share(request);
+    }
+    // Decoded lists take more memory than their bytes in the frame.
+    outbox.enlarge(request, list_bytes(&call.request))
+}
+
+fn refuse_client_call(
+    request: RequestId,
+    error: RequestError,
+    outbox: &Outbox,
+    sender: &EventSender,
+) -> Result<(), LinkEnd> {
+    sender.request_times().refused(&error);
+    send_response(outbox, request, &Err::<ClientResponse, _>(error))
+}
+
+/// Returns the error for a client that lacks a resource, and counts it in its tenant's metrics.
+fn overloaded(outbox: &Outbox, resource: Resource) -> RequestError {
+    let error = RequestError::overloaded(resource);
+    match outbox.account() {
+        Some(account) => account.refuse(error),
+        None => error,
+    }
+}
+
+/// Decodes another node's request, and passes it to the event loop, unless it must be refused.
+async fn receive_peer_call(
     frame: Frame,
     link: LinkId,
     from: NodeId,
@@ -313,39 +395,40 @@ async fn take_peer_call(
     let refuse = |why| send_response(outbox, request, &PeerResponse::Refused(why));
     let call = match codec::decode::<PeerCall>(&frame.body) {
         Ok(call) => call,
+        // During a rolling upgrade, a newer node can send a request that this one does not know.
         Err(error) if error.is_unknown_variant() => return refuse(Refusal::Unsupported),
         Err(_) => return refuse(Refusal::Malformed),
     };
 
-    // Watches wait for long and have a limit of their own, so they leave the places of the link to
-    // reads and writes.
-    let watch = if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request {
-        Some(request)
-    } else {
-        None
-    };
-    if watch.is_some_and(WatchRequest::waits_for_changes) {
-        outbox.add_watcher(request, call.tenant);
-    } else if !matches!(watch, Some(WatchRequest::Cancel { .. }))
-        && admit(&frame, call.tenant, outbox)? != Capacity::Yes
-    {
-        return refuse(Refusal::overloaded(Resource::Links));
+    match watch_request(&call) {
+        // A watch stays open until something changes. Watches have a limit of their own, so that
+        // they cannot use up the link's limit for reads and writes.
+        Some(watch) if watch.waits_for_changes() => outbox.add_watcher(request, call.tenant),
+        // A cancellation only frees resources.
+        Some(WatchRequest::Cancel { .. }) => {}
+        Some(_) | None => {
+            if admit(&frame, call.tenant, outbox)? != Capacity::Yes {
+                return refuse(Refusal::overloaded(Resource::Links));
+            }
+        }
     }
+
     sender.reserve().await?.send(Event::Input(Input::PeerCall { link, from, request, call }));
     Ok(())
 }
 
-async fn take_response(frame: Frame, from: NodeId, sender: &EventSender) -> Result<(), LinkEnd> {
+/// Decodes another node's response, and passes it to the event loop.
+async fn receive_response(frame: Frame, from: NodeId, sender: &EventSender) -> Result<(), LinkEnd> {
     expect(&frame, FrameKind::Response)?;
-    let place = sender.reserve().await?;
+    let slot = sender.reserve().await?;
     let request = frame.request;
     match codec::decode(&frame.body) {
-        Ok(response) => place.send(Event::Input(Input::PeerResponse { from, request, response })),
-        // The request counts as having no response, because it may have taken effect.
+        Ok(response) => slot.send(Event::Input(Input::PeerResponse { from, request, response })),
+        // The request may have taken effect, so it must not count as refused. It will time out.
         Err(error) if error.is_unknown_variant() => {
             tracing::warn!(node = %from, "ignored a response of a newer protocol version; upgrade this node");
         }
-        Err(error) => return Err(bad(error)),
+        Err(error) => return Err(protocol_error(error)),
     }
     Ok(())
 }
@@ -355,10 +438,13 @@ async fn take_response(frame: Frame, from: NodeId, sender: &EventSender) -> Resu
 enum Capacity {
     Yes,
     No,
-    /// The node is at a limit. Only requests for its status are served, which takes no work.
+    /// The client's share of the memory is used up, but the request is small enough to be one for
+    /// the node's status. It is decoded, and served only if it is.
     OnlyForStatus,
 }
 
+/// Counts a request as open, if the limits allow it. `tenant` is the client for which another node
+/// sends it. A request id that is in use ends the connection.
 fn admit(frame: &Frame, tenant: Option<Tenant>, outbox: &Outbox) -> Result<Capacity, LinkEnd> {
     match outbox.admit(tenant, frame.request, frame.body.len()) {
         Admission::Admitted => Ok(Capacity::Yes),
@@ -367,7 +453,7 @@ fn admit(frame: &Frame, tenant: Option<Tenant>, outbox: &Outbox) -> Result<Capac
         }
         Admission::NodeOverloaded | Admission::Overloaded => Ok(Capacity::No),
         Admission::Duplicate => {
-            Err(bad(format!("request id {} is in flight already", frame.request.0)))
+            Err(protocol_error(format!("request id {} is in flight already", frame.request.0)))
         }
     }
 }
@@ -384,13 +470,14 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         Self { reader, frames: FrameReader::new(bytes_max) }
     }
 
-    /// Changes the largest length of frames.
+    /// Changes the largest length of frames, and keeps the bytes that are read already.
     pub(crate) fn allow(&mut self, bytes_max: u32) {
         let rest = self.frames.buffer().split();
         self.frames = FrameReader::new(bytes_max);
         self.frames.buffer().unsplit(rest);
     }
 
+    /// Returns the next frame.
     pub(crate) async fn next(&mut self) -> Result<Frame, LinkEnd> {
         loop {
             if let Some(frame) = self.frames.next_frame().map_err(malformed)? {
@@ -400,9 +487,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         }
     }
 
-    /// Returns the next frame. A large one waits until its client's share has enough memory, and
-    /// must then arrive in time.
-    async fn next_within(&mut self, outbox: &Outbox) -> Result<Frame, LinkEnd> {
+    /// Returns a client's next frame. The memory for a large one is reserved first.
+    async fn next_from_client(&mut self, outbox: &Outbox) -> Result<Frame, LinkEnd> {
         loop {
             if let Some(frame) = self.frames.next_frame().map_err(malformed)? {
                 return Ok(frame);
@@ -411,30 +497,39 @@ impl<R: AsyncRead + Unpin> Frames<R> {
                 && is_large(bytes)
                 && let Some(account) = outbox.account()
             {
-                let received = AtomicUsize::new(0);
-                let read = async {
-                    loop {
-                        received.store(self.frames.buffer().len(), Relaxed);
-                        self.read().await?;
-                        if let Some(frame) = self.frames.next_frame().map_err(malformed)? {
-                            return Ok(frame);
-                        }
-                    }
-                };
-                // The request is counted again when it is admitted.
-                let (frame, _reservation) =
-                    take_large(&account, bytes, &received, read).await.map_err(LinkEnd::Refused)?;
-                // The next frames would keep the memory of this one, for as long as the connection
-                // is not read.
-                if bytes as usize > READ_BYTES {
-                    *self.frames.buffer() = self.frames.buffer()[..].into();
-                }
-                return frame;
+                return self.read_large(bytes, &account).await;
             }
             self.read().await?;
         }
     }
 
+    /// Reads a frame of `bytes` once the client's share has memory for all of it. The frame must
+    /// then arrive at a steady pace, so that a slow sender cannot hold the memory.
+    async fn read_large(&mut self, bytes: u32, account: &Account) -> Result<Frame, LinkEnd> {
+        let received = AtomicUsize::new(0);
+        let read = async {
+            loop {
+                received.store(self.frames.buffer().len(), Relaxed);
+                self.read().await?;
+                if let Some(frame) = self.frames.next_frame().map_err(malformed)? {
+                    return Ok(frame);
+                }
+            }
+        };
+        // The reservation ends with this function. The request is counted again when it is
+        // admitted.
+        let (frame, _reservation) =
+            reserve_and_read(account, bytes, &received, read).await.map_err(LinkEnd::Refused)?;
+
+        // The unread bytes share their allocation with the large frame. Copy them, or they would
+        // keep all of it alive for as long as the connection is not read.
+        if bytes as usize > READ_BYTES {
+            *self.frames.buffer() = self.frames.buffer()[..].into();
+        }
+        frame
+    }
+
+    /// Appends the bytes that have arrived to the buffer, or waits for some.
     async fn read(&mut self) -> Result<(), LinkEnd> {
         self.frames.buffer().reserve(READ_BYTES);
         if self.reader.read_buf(self.frames.buffer()).await? == 0 {
@@ -451,7 +546,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     ) -> Result<T, LinkEnd> {
         let frame = timeout(HELLO_WITHIN, self.next())
             .await
-            .map_err(|_| bad("timed out waiting for the hello frame"))??;
+            .map_err(|_| protocol_error("timed out waiting for the hello frame"))??;
         expect(&frame, kind)?;
         decode(&frame)
     }
@@ -463,18 +558,24 @@ pub(crate) fn expect(frame: &Frame, kind: FrameKind) -> Result<(), LinkEnd> {
     if frame.kind == kind {
         Ok(())
     } else if frame.kind == FrameKind::Goodbye {
-        // A client can send one of any size, and this thread must not spend time on it.
+        // A client can send a goodbye of any size. It is decoded only if that is cheap.
         Err(codec::decode_if_simple(&frame.body)
-            .map_or_else(|| bad("invalid goodbye frame"), LinkEnd::Dismissed))
+            .map_or_else(|| protocol_error("invalid goodbye frame"), LinkEnd::RefusedByPeer))
     } else {
-        Err(bad(format!("unexpected {:?} frame; expected {kind:?}", frame.kind)))
+        Err(protocol_error(format!("unexpected {:?} frame; expected {kind:?}", frame.kind)))
     }
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(frame: &Frame) -> Result<T, LinkEnd> {
-    codec::decode(&frame.body).map_err(bad)
+    codec::decode(&frame.body).map_err(protocol_error)
 }
 
+fn decode_trace_parent(frame: &Frame) -> Result<TraceParent, LinkEnd> {
+    let text: String = decode(frame)?;
+    text.parse().map_err(protocol_error)
+}
+
+/// Queues a frame of the handshake, which belongs to no request.
 pub(crate) fn send_frame<T: Serialize>(
     outbox: &Outbox,
     kind: FrameKind,
@@ -495,7 +596,7 @@ fn malformed(error: FrameError) -> LinkEnd {
     if let FrameError::TooLarge { bytes, bytes_max } = error {
         LinkEnd::Refused(frame_limit(bytes.into(), bytes_max))
     } else {
-        bad(error)
+        protocol_error(error)
     }
 }
 
@@ -508,7 +609,7 @@ pub(crate) fn frame_limit(actual: u64, max: u32) -> RequestError {
     RequestError::Limit { limit: "frame".to_owned(), actual, max: max.into() }
 }
 
-fn bad(reason: impl ToString) -> LinkEnd {
+fn protocol_error(reason: impl ToString) -> LinkEnd {
     LinkEnd::Refused(RequestError::BadRequest { reason: reason.to_string() })
 }
 
@@ -521,7 +622,8 @@ const CLIENT_HELLO_BYTES_MAX: u32 = 64 << 10;
 /// Largest hello of a node, in bytes. With two lists of 16 addresses of up to 261 bytes it has
 /// fewer than 10,000.
 pub(crate) const PEER_HELLO_BYTES_MAX: u32 = 64 << 10;
-/// Buffer space reserved before each read, in bytes. Guess: a few full packets.
+/// Buffer space reserved before each read, in bytes. Guess: a few full packets. With less, a busy
+/// connection needs more reads; with more, each idle one keeps more memory.
 const READ_BYTES: usize = 64 << 10;
 /// Largest request for the status, in bytes. While the node is at a limit, larger requests are not
 /// decoded.
@@ -545,14 +647,14 @@ mod tests {
             Load::new(LoadLimits::default()).into(),
             RemoteKind::Client,
         );
-        outbox.bill(&Budget::new(16 << 20).account("ada"));
+        outbox.charge_to(&Budget::new(16 << 20).account("ada"));
         let mut sent = bytes::BytesMut::new();
         write_frame(&mut sent, FrameKind::Request, RequestId(1), |body| body.resize(1 << 20, 0));
         write_frame(&mut sent, FrameKind::Request, RequestId(2), |_| ());
 
         let mut frames = Frames::new(&sent[..], CLIENT_FRAME_BYTES_MAX);
-        assert!(frames.next_within(&outbox).await.unwrap().body.is_unique());
-        assert_eq!(frames.next_within(&outbox).await.unwrap().request, RequestId(2));
+        assert!(frames.next_from_client(&outbox).await.unwrap().body.is_unique());
+        assert_eq!(frames.next_from_client(&outbox).await.unwrap().request, RequestId(2));
     }
 
     #[test]
@@ -565,7 +667,7 @@ mod tests {
                 request: RequestId(0),
                 body: codec::encode(&error).freeze(),
             };
-            matches!(expect(&frame, FrameKind::Request), Err(LinkEnd::Dismissed(_)))
+            matches!(expect(&frame, FrameKind::Request), Err(LinkEnd::RefusedByPeer(_)))
         };
         assert_eq!([end(1), end(100_000)], [true, false]);
     }

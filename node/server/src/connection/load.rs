@@ -66,7 +66,7 @@ impl Load {
     }
 
     /// Releases the bytes of a request that was served, or whose connection has ended.
-    pub(crate) fn settled(&self, tenant: Option<Tenant>, bytes: usize) {
+    pub(crate) fn release(&self, tenant: Option<Tenant>, bytes: usize) {
         let mut open = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
         open.counts.remove(tenant, 1);
         open.bytes.remove(tenant, bytes);
@@ -84,7 +84,7 @@ pub(crate) const fn is_large(bytes: u32) -> bool {
 /// # Errors
 /// `BadRequest` if the request was not complete in time, or has fallen behind the pace that this
 /// needs.
-pub(crate) async fn take_large<T>(
+pub(crate) async fn reserve_and_read<T>(
     account: &Account,
     bytes: u32,
     received_bytes: &AtomicUsize,
@@ -93,15 +93,17 @@ pub(crate) async fn take_large<T>(
     // A request above the limit of frames is refused later, so it needs no more capacity than that.
     let bytes = bytes.min(CLIENT_FRAME_BYTES_MAX) as usize;
     let whole = async {
-        let mut pause = LOOK_AGAIN_AFTER;
+        let mut pause = RETRY_AFTER;
         let reservation = loop {
             match account.reserve(bytes) {
                 Some(reservation) => break reservation,
                 None => sleep(pause).await,
             }
-            pause = (2 * pause).min(LOOK_AGAIN_AFTER_MAX);
+            pause = (2 * pause).min(RETRY_AFTER_MAX);
         };
 
+        // Each byte that arrives moves the deadline. So a sender that stalls loses its reservation
+        // after a tenth of `WHOLE_WITHIN`, while a slow and steady one gets all of that time.
         let began = Instant::now();
         let mut read = pin!(read);
         let due = || {
@@ -131,13 +133,15 @@ pub(crate) fn too_slow() -> RequestError {
 const LARGE_BYTES: u32 = 16 << 10;
 /// Longest time from the first bytes of a large request to its last. Guess: the largest request, 16
 /// MiB, takes this long at 1 Mbit/s. A request may lag behind an even pace by a tenth of this time.
+/// A shorter time fails uploads on slow links; a longer one lets slow senders hold memory for
+/// longer.
 pub(crate) const WHOLE_WITHIN: Duration = Duration::from_secs(150);
 /// Delay before a waiting request looks for capacity again, because nothing tells it when there is
 /// some.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
+const RETRY_AFTER: Duration = Duration::from_millis(10);
 /// The delay doubles up to this. With short delays, some thousand waiting requests kept a node
 /// busy.
-const LOOK_AGAIN_AFTER_MAX: Duration = Duration::from_secs(1);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -156,7 +160,7 @@ mod tests {
             load.admit(other, 10) && !load.admit(other, 1),
             "a tenant that holds little has the reserve"
         );
-        load.settled(hog, 321);
+        load.release(hog, 321);
         assert!(load.admit(hog, 300));
     }
 
@@ -167,20 +171,26 @@ mod tests {
         let other = budget.account("other");
         let slow = |account: Account| {
             tokio::spawn(async move {
-                take_large(&account, u32::MAX, &NOTHING, std::future::pending::<()>())
+                reserve_and_read(&account, u32::MAX, &NOTHING, std::future::pending::<()>())
                     .await
                     .map(|_| ())
             })
         };
         let both = [slow(hog.clone()), slow(hog.clone())];
         tokio::task::yield_now().await;
-        let late = take_large(&hog, LARGE_BYTES + 1, &NOTHING, async { 1 });
+        let late = reserve_and_read(&hog, LARGE_BYTES + 1, &NOTHING, async { 1 });
         assert!(timeout(WHOLE_WITHIN / 20, late).await.is_err(), "the whole capacity is taken");
-        assert_eq!(take_large(&other, LARGE_BYTES + 1, &NOTHING, async { 2 }).await.unwrap().0, 2);
+        assert_eq!(
+            reserve_and_read(&other, LARGE_BYTES + 1, &NOTHING, async { 2 }).await.unwrap().0,
+            2
+        );
         for slow in both {
             assert_eq!(slow.await.unwrap().unwrap_err().code(), "bad_request");
         }
-        assert_eq!(take_large(&hog, LARGE_BYTES + 1, &NOTHING, async { 3 }).await.unwrap().0, 3);
+        assert_eq!(
+            reserve_and_read(&hog, LARGE_BYTES + 1, &NOTHING, async { 3 }).await.unwrap().0,
+            3
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -194,7 +204,10 @@ mod tests {
                     received.fetch_add(piece_bytes, Relaxed);
                 }
             };
-            assert_eq!(take_large(&account, 100_000, &received, read).await.is_ok(), is_taken);
+            assert_eq!(
+                reserve_and_read(&account, 100_000, &received, read).await.is_ok(),
+                is_taken
+            );
         }
     }
 

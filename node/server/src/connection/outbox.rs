@@ -11,8 +11,11 @@
 //! loses its connection. Requests beyond a limit are refused before any work is done for them. A
 //! refusal takes memory, too, so a client without capacity must read its responses before more of
 //! its requests are read. Nodes request no more from each other than they can read, so more data
-//! can wait for a node (`PEER_OUTBOXES`). An outbox is used by one thread only, so it needs no
+//! can wait for a node (`PEER_BYTES_FACTOR`). An outbox is used by one thread only, so it needs no
 //! lock.
+//!
+//! A *tenant* is the party that a client's work is charged to. Its *share* is the part of the
+//! node's memory that it may use.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -65,7 +68,7 @@ struct Inner {
     /// Bytes in all buffers, including the one that is being written.
     waiting_bytes: usize,
     /// What this connection takes of its tenant's share; `None` before the hello, and for nodes.
-    share: Option<BilledMemory>,
+    share: Option<ChargedMemory>,
     /// The bytes of each open request and, if a node has sent it, the tenant that it is for.
     in_flight: Table<RequestId, (usize, Option<Tenant>)>,
     in_flight_bytes: usize,
@@ -81,7 +84,7 @@ struct Inner {
 }
 
 /// The memory of one connection that counts in its tenant's share.
-struct BilledMemory {
+struct ChargedMemory {
     requests: Reservation,
     waiting: Reservation,
 }
@@ -94,7 +97,9 @@ impl Inner {
         }
     }
 
-    fn waits(&mut self, bytes: usize) {
+    /// Notes how many bytes wait to be written, also in the tenant's share. An increase counts as
+    /// traffic to another region.
+    fn set_waiting_bytes(&mut self, bytes: usize) {
         if let Some(traffic) = &self.traffic {
             traffic.inc_by(bytes.saturating_sub(self.waiting_bytes) as u64);
         }
@@ -128,9 +133,10 @@ pub(crate) enum LinkEnd {
     Refused(RequestError),
     /// The other end has refused to continue.
     #[error("refused by the peer: {0}")]
-    Dismissed(RequestError),
+    RefusedByPeer(RequestError),
+    /// This node's goodbye, the last frame, was written.
     #[error("goodbye said")]
-    GoodbyeSaid,
+    GoodbyeSent,
     /// This node has ended the connection.
     #[error("dropped by this node")]
     Dropped,
@@ -153,7 +159,7 @@ pub(crate) enum LinkEnd {
 /// Whether a request is accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// The request is accepted. `settle` must be called with its id later.
+    /// The request is accepted. `close_request` must be called with its id later.
     Admitted,
     /// Another open request has this id.
     Duplicate,
@@ -172,14 +178,22 @@ pub(crate) struct FrameTooLarge {
 
 impl Outbox {
     pub(crate) fn new(limits: LinkLimits, load: Arc<Load>, side: RemoteKind) -> Self {
-        let (inner, queued, written, dead, streams) = Default::default();
-        Self { limits, load, side, inner, queued, written, dead, streams }
+        Self {
+            limits,
+            load,
+            side,
+            inner: RefCell::default(),
+            queued: Notify::new(),
+            written: Notify::new(),
+            dead: Notify::new(),
+            streams: OnceCell::new(),
+        }
     }
 
     /// Counts the memory of this connection in a tenant's share from now on.
-    pub(crate) fn bill(&self, account: &Account) {
+    pub(crate) fn charge_to(&self, account: &Account) {
         let share =
-            BilledMemory { requests: account.reservation(), waiting: account.reservation() };
+            ChargedMemory { requests: account.reservation(), waiting: account.reservation() };
         self.inner.borrow_mut().share = Some(share);
     }
 
@@ -209,8 +223,9 @@ impl Outbox {
 
     /// Returns whether a tenant may add a message to one stream of this link.
     pub(crate) fn has_capacity(&self, stream: LinkStream, tenant: Option<Tenant>) -> bool {
-        // No window limits the messages of watches, so they can reach this limit on any link.
-        let parts = if stream == LinkStream::Watches { PEER_OUTBOXES } else { 1 };
+        // Senders limit their reads and writes in flight, but not the messages of watches. Those
+        // can fill any link, so they get a smaller part of the limit.
+        let parts = if stream == LinkStream::Watches { PEER_BYTES_FACTOR } else { 1 };
         self.stream(stream)
             .inner
             .borrow()
@@ -235,18 +250,18 @@ impl Outbox {
         let bytes_after = inner.in_flight_bytes + bytes;
         let count = inner.in_flight.len();
         let count_max = self.limits.in_flight_count_max;
-        let has_place = match self.side {
+        let is_within_limits = match self.side {
             RemoteKind::Client => {
                 count < count_max && (bytes_after <= self.limits.in_flight_bytes_max || count == 0)
             }
             // A node sends the requests of many tenants. A request stays open here even if its
             // client has left.
             RemoteKind::Peer => {
-                let places = count_max.saturating_mul(PEER_PLACES);
-                count < places || self.load.count(tenant).admits(places, count, 1)
+                let peer_count_max = count_max.saturating_mul(PEER_REQUESTS_FACTOR);
+                count < peer_count_max || self.load.count(tenant).admits(peer_count_max, count, 1)
             }
         };
-        if !has_place {
+        if !is_within_limits {
             return Admission::Overloaded;
         }
 
@@ -265,13 +280,13 @@ impl Outbox {
     }
 
     /// Accepts a request for which the share has no capacity, unless another such request is open.
-    /// `settle` must be called with its id later.
+    /// `close_request` must be called with its id later.
     pub(crate) fn admit_beyond_share(&self, request: RequestId) -> bool {
         *self.inner.borrow_mut().beyond_share.get_or_insert(request) == request
     }
 
-    /// Notes for which tenant a node asks for changes. `settle` must be called with the request's
-    /// id later.
+    /// Notes for which tenant a node asks for changes. `close_request` must be called with the
+    /// request's id later.
     pub(crate) fn add_watcher(&self, request: RequestId, tenant: Option<Tenant>) {
         self.inner.borrow_mut().watchers.insert(request, tenant);
     }
@@ -311,7 +326,7 @@ impl Outbox {
 
     /// Removes a served request from the open ones. Returns the tenant for which a node has sent
     /// it.
-    pub(crate) fn settle(&self, request: RequestId) -> Option<Tenant> {
+    pub(crate) fn close_request(&self, request: RequestId) -> Option<Tenant> {
         let mut inner = self.inner.borrow_mut();
         inner.beyond_share.take_if(|open| *open == request);
         let Some((bytes, tenant)) = inner.in_flight.remove(&request) else {
@@ -321,7 +336,7 @@ impl Outbox {
         let left = inner.in_flight_bytes;
         match &mut inner.share {
             Some(share) => share.requests.set(left),
-            None => self.load.settled(tenant, bytes),
+            None => self.load.release(tenant, bytes),
         }
         tenant
     }
@@ -372,9 +387,10 @@ impl Outbox {
             return Ok(());
         }
 
+        // Disconnect a reader that is too far behind. Its data would otherwise fill the memory.
         let bytes_max = match self.side {
             RemoteKind::Client => self.limits.outbox_bytes_max,
-            RemoteKind::Peer => self.limits.outbox_bytes_max.saturating_mul(PEER_OUTBOXES),
+            RemoteKind::Peer => self.limits.outbox_bytes_max.saturating_mul(PEER_BYTES_FACTOR),
         };
         let start = inner.buffer.len();
         let waiting_bytes = inner.waiting_bytes;
@@ -386,6 +402,7 @@ impl Outbox {
             return Ok(());
         }
 
+        // The length is known only after encoding, so a frame that is too large is taken back.
         write_frame(&mut inner.buffer, kind, request, |out| codec::encode_to(body, out));
         let bytes = (inner.buffer.len() - start) as u64;
         if bytes > u64::from(PEER_FRAME_BYTES_MAX) {
@@ -394,7 +411,10 @@ impl Outbox {
         }
 
         let waiting_bytes = waiting_bytes + inner.buffer.len() - start;
-        inner.waits(waiting_bytes);
+        inner.set_waiting_bytes(waiting_bytes);
+
+        // On a congested link the frame moves to the backlog, where tenants take turns. Then one
+        // tenant's large writes do not delay the small requests of the others.
         let must_wait =
             start >= LINK_BUFFER_BYTES || !inner.full.is_empty() || !inner.backlog.is_empty();
         if self.side == RemoteKind::Peer && must_wait {
@@ -409,6 +429,8 @@ impl Outbox {
         {
             inner.buffer = BytesMut::from(&inner.buffer[..]);
         }
+
+        // Begin a new buffer, because growing a large one would copy it.
         if inner.buffer.len() >= SPARE_BYTES_MAX {
             let full = std::mem::take(&mut inner.buffer);
             inner.full.push_back(full);
@@ -419,6 +441,7 @@ impl Outbox {
 
     /// Queues a goodbye as the last frame.
     pub(crate) fn end_with(&self, error: &RequestError) {
+        // Empty the backlog first, so that the goodbye cannot overtake its frames.
         self.inner.borrow_mut().refill(usize::MAX);
         // An error is far below the limit of a frame.
         let _ = self.queue(FrameKind::Goodbye, RequestId(0), error);
@@ -439,7 +462,7 @@ impl Outbox {
         inner.state = OutboxState::Dead;
         inner.end.get_or_insert(end);
         (inner.full, inner.buffer, inner.backlog) = Default::default();
-        inner.waits(0);
+        inner.set_waiting_bytes(0);
         self.dead.notify_one();
     }
 
@@ -464,7 +487,7 @@ impl Outbox {
                 }
                 let mut inner = self.inner.borrow_mut();
                 let left = inner.waiting_bytes.saturating_sub(chunk.len());
-                inner.waits(left);
+                inner.set_waiting_bytes(left);
                 drop(inner);
                 self.written.notify_one();
                 chunk.clear();
@@ -475,7 +498,7 @@ impl Outbox {
                 return writer
                     .shutdown()
                     .await
-                    .map_or_else(LinkEnd::Failed, |()| LinkEnd::GoodbyeSaid);
+                    .map_or_else(LinkEnd::Failed, |()| LinkEnd::GoodbyeSent);
             } else {
                 self.queued.notified().await;
             }
@@ -502,9 +525,9 @@ impl Outbox {
         mut chunk: &[u8],
     ) -> Result<(), LinkEnd> {
         let ms = self.limits.stalled_ms_max;
-        let patience = Duration::from_millis(ms as u64);
+        let stall_max = Duration::from_millis(ms as u64);
         while !chunk.is_empty() {
-            let written = unless_stalled(patience, writer.write(chunk))
+            let written = unless_stalled(stall_max, writer.write(chunk))
                 .await
                 .ok_or(LinkEnd::StalledReader { ms })??;
             if written == 0 {
@@ -512,7 +535,7 @@ impl Outbox {
             }
             chunk = &chunk[written..];
         }
-        unless_stalled(patience, writer.flush()).await.ok_or(LinkEnd::StalledReader { ms })??;
+        unless_stalled(stall_max, writer.flush()).await.ok_or(LinkEnd::StalledReader { ms })??;
         Ok(())
     }
 }
@@ -520,9 +543,12 @@ impl Outbox {
 impl Drop for Outbox {
     fn drop(&mut self) {
         let inner = self.inner.get_mut();
+
+        // A client's reservations release themselves. The open requests of a node are counted in
+        // `load`, and must be released here.
         if inner.share.is_none() {
             for (_, (bytes, tenant)) in inner.in_flight.extract(|_, _| true) {
-                self.load.settled(tenant, bytes);
+                self.load.release(tenant, bytes);
             }
         }
     }
@@ -530,10 +556,10 @@ impl Drop for Outbox {
 
 /// How many times as much data can wait for a node as for a client. This limit is reached only if
 /// the other node has stopped reading.
-const PEER_OUTBOXES: usize = 4;
+const PEER_BYTES_FACTOR: usize = 4;
 /// How many times as many requests a node can have open as a client. Tenants with few requests have
 /// a reserve beyond that.
-const PEER_PLACES: usize = 4;
+const PEER_REQUESTS_FACTOR: usize = 4;
 /// Bytes that a stream of a link takes in the order of their arrival: one batch of packets.
 const LINK_BUFFER_BYTES: usize = 64 << 10;
 /// A buffer with more bytes than this is released after use. Otherwise many connections would each
@@ -569,7 +595,7 @@ mod tests {
         assert_eq!(outbox.admit(None, RequestId(2), 41), Admission::Overloaded);
         assert_eq!(outbox.admit(None, RequestId(2), 40), Admission::Admitted);
         assert_eq!(outbox.admit(None, RequestId(3), 0), Admission::Overloaded);
-        outbox.settle(RequestId(1));
+        outbox.close_request(RequestId(1));
         assert_eq!(outbox.admit(None, RequestId(3), 60), Admission::Admitted);
     }
 
@@ -577,11 +603,11 @@ mod tests {
     fn the_memory_of_a_decoded_request_counts_until_its_response() {
         let budget = Budget::new(1_000);
         let outbox = outbox();
-        outbox.bill(&budget.account("ada"));
+        outbox.charge_to(&budget.account("ada"));
         assert_eq!(outbox.admit(None, RequestId(1), 10), Admission::Admitted);
         assert!(outbox.enlarge(RequestId(1), 600) && !outbox.enlarge(RequestId(1), 600));
         assert_eq!(budget.held(), 610);
-        outbox.settle(RequestId(1));
+        outbox.close_request(RequestId(1));
         assert_eq!(budget.held(), 0);
     }
 
@@ -594,7 +620,7 @@ mod tests {
         let other = Some(Tenant::of(2));
         let admitted = (0..1_000)
             .filter(|request| node.admit(hog, RequestId(*request), 1) == Admission::Admitted);
-        assert_eq!(admitted.count(), 64 * PEER_PLACES);
+        assert_eq!(admitted.count(), 64 * PEER_REQUESTS_FACTOR);
         assert_eq!(node.admit(other, RequestId(1_000), 1), Admission::Admitted);
     }
 
@@ -619,7 +645,7 @@ mod tests {
         outbox.end_with(&RequestError::DiskFull);
         outbox.queue(FrameKind::Response, RequestId(3), &"three").unwrap();
         let mut writes = Writes(Vec::new());
-        assert!(matches!(outbox.drain_into(&mut writes).await, LinkEnd::GoodbyeSaid));
+        assert!(matches!(outbox.drain_into(&mut writes).await, LinkEnd::GoodbyeSent));
         assert_eq!(writes.0.len(), 1);
         let mut frames = shoal_protocol::frame::FrameReader::new(1_000);
         frames.buffer().extend_from_slice(&writes.0[0]);
@@ -645,7 +671,7 @@ mod tests {
     async fn a_client_that_is_far_above_its_share_gets_no_further_response() {
         let account = Budget::new(1_000).account("ada");
         let outbox = outbox();
-        outbox.bill(&account);
+        outbox.charge_to(&account);
         let mut other_connections = account.reservation();
         other_connections.set(64 << 20);
         outbox.queue(FrameKind::Response, RequestId(1), &"one").unwrap();
@@ -667,7 +693,7 @@ mod tests {
         let budget = Budget::new(100);
         let client = || {
             let outbox = Outbox::new(LIMITS, Arc::clone(&load), RemoteKind::Client);
-            outbox.bill(&budget.account("ada"));
+            outbox.charge_to(&budget.account("ada"));
             outbox
         };
         let one = client();
@@ -679,12 +705,12 @@ mod tests {
         assert_eq!(node.admit(None, RequestId(1), 41), Admission::Admitted);
         drop(one);
         assert_eq!(other.admit(None, RequestId(1), 41), Admission::Admitted);
-        other.settle(RequestId(1));
+        other.close_request(RequestId(1));
 
         third.queue(FrameKind::Response, RequestId(1), &"x".repeat(100)).unwrap();
         assert_eq!(other.admit(None, RequestId(2), 1), Admission::NodeOverloaded);
         third.end_with(&RequestError::DiskFull);
-        assert!(matches!(third.drain_into(&mut Writes(Vec::new())).await, LinkEnd::GoodbyeSaid));
+        assert!(matches!(third.drain_into(&mut Writes(Vec::new())).await, LinkEnd::GoodbyeSent));
         assert_eq!(
             other.admit(None, RequestId(2), 1),
             Admission::Admitted,
@@ -696,7 +722,7 @@ mod tests {
     async fn a_client_without_capacity_has_one_status_open_and_must_read_before_its_next_request() {
         let budget = Budget::new(100);
         let outbox = outbox();
-        outbox.bill(&budget.account("ada"));
+        outbox.charge_to(&budget.account("ada"));
         outbox.queue(FrameKind::Response, RequestId(1), &"fits").unwrap();
         assert!(outbox.until_responses_fit().now_or_never().is_some());
 
@@ -704,7 +730,7 @@ mod tests {
         assert!(
             outbox.admit_beyond_share(RequestId(2)) && !outbox.admit_beyond_share(RequestId(3))
         );
-        outbox.settle(RequestId(2));
+        outbox.close_request(RequestId(2));
         assert!(outbox.admit_beyond_share(RequestId(3)));
 
         let mut next = std::pin::pin!(outbox.until_responses_fit());

@@ -31,8 +31,9 @@ pub(crate) struct Outboxes {
     outboxes: Table<OutboxId, Rc<Outbox>>,
     /// The connections for gossip also send datagrams.
     gossip: Table<OutboxId, GossipSender>,
-    /// The requests for changes that `call` has refused lately. Their watches may have ended before
-    /// they learn this, and the cancellations must not fill the link instead.
+    /// The numbers of the watches whose requests a full link has refused lately. The node may
+    /// cancel such a watch before it learns of the refusal. That cancellation is dropped, because
+    /// cancellations have no limit, and would fill the link further.
     unsent_watches: BTreeSet<u64>,
 }
 
@@ -62,9 +63,9 @@ impl Outboxes {
             Command::RespondToPeer { request, response } => {
                 respond_to_peer(outbox?, request, &response)
             }
-            Command::DropPeerCall { request } => _ = outbox?.settle(request),
+            Command::DropPeerCall { request } => _ = outbox?.close_request(request),
             Command::Call { to, request, call, parent } => {
-                match judge_call(outbox?, &call, &mut self.unsent_watches) {
+                match check_call(outbox?, &call, &mut self.unsent_watches) {
                     CallVerdict::Send => send_call(outbox?, request, &call, parent),
                     CallVerdict::Refuse => {
                         let watch_number = watch_number(&call);
@@ -92,9 +93,10 @@ fn respond_to_client(
     result: &Result<ClientResponse, RequestError>,
     reservation: Option<&Reservation>,
 ) {
-    outbox.settle(request);
+    outbox.close_request(request);
     outbox.reserve(reservation.map_or(0, Reservation::bytes));
     if let Err(FrameTooLarge { bytes }) = outbox.queue(FrameKind::Response, request, result) {
+        // The response is too large for a frame. The client gets an error in its place.
         let error = Err::<ClientResponse, _>(frame_limit(bytes, PEER_FRAME_BYTES_MAX));
         let _ = outbox.queue(FrameKind::Response, request, &error);
     }
@@ -102,8 +104,14 @@ fn respond_to_client(
 
 fn respond_to_peer(outbox: &Outbox, request: RequestId, response: &PeerResponse) {
     let stream = response.stream();
-    // `Applied` finds its request settled, and must not pass `Validated`.
-    let tenant = outbox.settle(request).filter(|_| !matches!(response, PeerResponse::Validated));
+    // A write can get two responses: `Validated`, and then `Applied`. The second finds the request
+    // closed, and so is queued without a tenant. The first must use the same queue, or the second
+    // could overtake it.
+    let tenant =
+        outbox.close_request(request).filter(|_| !matches!(response, PeerResponse::Validated));
+
+    // If the link is full, only a response that carries data or belongs to a watch is replaced by a
+    // refusal. Acknowledgements are always sent.
     let may_refuse =
         stream == LinkStream::Watches || stream == LinkStream::Bulk && response.shown_bytes() > 0;
     let refusal = if may_refuse && !outbox.has_capacity(stream, tenant) {
@@ -127,7 +135,7 @@ enum CallVerdict {
     Drop,
 }
 
-fn judge_call(link: &Outbox, call: &PeerCall, unsent_watches: &mut BTreeSet<u64>) -> CallVerdict {
+fn check_call(link: &Outbox, call: &PeerCall, unsent_watches: &mut BTreeSet<u64>) -> CallVerdict {
     let watch = watch_request(call);
     if let Some(WatchRequest::Cancel { watch_number, .. }) = watch {
         // There is at most one cancellation for each request that was sent, so these need no limit.
@@ -160,7 +168,7 @@ fn send_call(link: &Outbox, request: RequestId, call: &PeerCall, parent: Option<
     }
 }
 
-const fn watch_request(call: &PeerCall) -> Option<&WatchRequest> {
+pub(super) const fn watch_request(call: &PeerCall) -> Option<&WatchRequest> {
     if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request {
         Some(request)
     } else {

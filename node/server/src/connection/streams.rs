@@ -1,5 +1,6 @@
 //! The three streams of a link between nodes.
 //!
+//! Why: a stream delivers in order, so a large message would delay all small ones behind it.
 //! Shape: short messages take the two-way stream of the hellos. After the hellos, each end opens a
 //! one-way stream for bulk and one for watches. Only the sender chooses a stream; the receiver
 //! treats all frames alike.
@@ -48,7 +49,8 @@ pub(super) async fn run_streams(
         .collect();
     let fault = async {
         while let Some(Err(end)) = one_way.next().await {
-            // The short stream tells why the other end has gone.
+            // If the connection itself has ended, let the short stream report that. It may still
+            // deliver a goodbye with the reason.
             if !matches!(end, LinkEnd::Closed | LinkEnd::Failed(_)) {
                 return Err::<Infallible, _>(end);
             }

@@ -106,6 +106,8 @@ async fn admit(incoming: Incoming, slot: impl Future<Output = FairSlot>, accepto
         // A node has given up by now, and a client that still waits repeats its first packet.
         return incoming.ignore();
     }
+
+    // The connection needs a permit before any work is done for it.
     let from = incoming.remote_address();
     let is_member = acceptor.limits.members().contains(&from.ip());
     let limit = if is_member { &acceptor.limits.for_members } else { &acceptor.limits.for_clients };
@@ -117,6 +119,7 @@ async fn admit(incoming: Incoming, slot: impl Future<Output = FairSlot>, accepto
         return;
     };
     {
+        // Serve the connection until it ends, quinn's task for it panics, or it loses its permit.
         let served = pin!(serve(accepted, from, &acceptor, &permit));
         let lost = pin!(permit.lost());
         let panicked = pin!(task.panicked());
@@ -131,6 +134,7 @@ async fn admit(incoming: Incoming, slot: impl Future<Output = FairSlot>, accepto
     task.end(CLOSED).await;
 }
 
+/// Completes the handshake, and serves the connection until it ends.
 async fn serve(
     accepted: Accepted,
     from: SocketAddr,
@@ -143,13 +147,14 @@ async fn serve(
         Err(_) => return debug!(%from, "handshake timed out"),
     };
     select(
-        pin!(converse(&connection, acceptor, permit)),
+        pin!(serve_protocol(&connection, acceptor, permit)),
         pin!(drop_datagrams_of_clients(&connection)),
     )
     .await;
 }
 
-async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &ConnectionPermit) {
+/// Runs the protocol that the handshake has chosen: that of browsers, clients, nodes or gossip.
+async fn serve_protocol(connection: &Connection, acceptor: &Acceptor, permit: &ConnectionPermit) {
     let Acceptor { web, sender, limits } = acceptor;
     let from = connection.remote_address();
     let Some(Handshake { alpn, check }) = Handshake::of(connection) else { return };
@@ -158,8 +163,10 @@ async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &Connect
         return web_transport::serve(connection, &web.origins, &windows, sender).await;
     }
 
-    let is_nodes = PeerIdentity::of(connection).is_nodes();
-    if is_nodes {
+    // A node of this cluster has proved that by its certificate. It gets a larger receive window,
+    // and later connections from its address do not compete with clients for permits.
+    let is_peer = PeerIdentity::of(connection).belongs_to_a_node();
+    if is_peer {
         limits.windows.widen(connection);
         permit.belongs_to_node();
         let mut members = limits.members();
@@ -185,7 +192,7 @@ async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &Connect
             LinkEnd::Dropped
         }
     });
-    let end = if is_nodes && alpn == ALPN_PEER {
+    let end = if is_peer && alpn == ALPN_PEER {
         conversation.await
     } else {
         select(conversation, pin!(refuse_one_way_streams(connection))).await.factor_first().0
@@ -197,7 +204,7 @@ async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &Connect
 /// Drops each datagram of a client at once. QUIC counts an unread one by its length, but keeps the
 /// whole packet for it.
 async fn drop_datagrams_of_clients(connection: &Connection) -> Infallible {
-    if !PeerIdentity::of(connection).is_nodes() {
+    if !PeerIdentity::of(connection).belongs_to_a_node() {
         while connection.read_datagram().await.is_ok() {}
     }
     pending().await
@@ -215,7 +222,7 @@ async fn refuse_one_way_streams(connection: &Connection) -> LinkEnd {
     pending().await
 }
 
-/// Most addresses in `Acceptor::members`.
+/// Most addresses in `AcceptorLimits::members`.
 const MEMBERS_COUNT_MAX: usize = 1_024;
 /// Longest time from the first packet to the end of the handshake. It allows for several
 /// retransmissions on a slow path.

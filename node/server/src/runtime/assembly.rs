@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
 use super::acceptor::AcceptorLimits;
-use super::event_loop::{Control, NodeParts};
+use super::event_loop::{Control, NodeParts, Telemetry};
 use super::network::{DialingParts, NetworkParts, SharedNetwork};
 use super::renewal::Renewal;
 use super::server::{Facts, StartError, system};
@@ -31,7 +31,7 @@ use crate::os::clock::{Clock, ThreadTimes};
 use crate::os::disk::DirectoryDisk;
 use crate::os::storage_threads::{CommitTimes, Completions, StorageThreads};
 use crate::peer::address_book::AddressBook;
-use crate::quic::endpoint::{self, Sides};
+use crate::quic::endpoint::{self, QuicConfigs};
 use crate::telemetry::audit::Audit;
 use crate::telemetry::region_traffic::RegionTraffic;
 use crate::telemetry::request_times::Meter;
@@ -81,7 +81,7 @@ pub(super) fn assemble(
         current: Arc::default(),
         window_bytes,
     };
-    let (sides, ca_pin) = renewal.sides()?;
+    let (configs, ca_pin) = renewal.configs()?;
     let facts = Facts { local_address, node: identity.node, cluster: config.cluster(), ca_pin };
     let sockets = sockets.divide(config.io_threads.max(1)).map_err(system)?;
     let mut kept_sockets = Vec::new();
@@ -90,24 +90,25 @@ pub(super) fn assemble(
         kept_sockets.push(sockets.udp.try_clone().map_err(system)?);
         // A socket belongs to the runtime in which it is opened.
         let _entered = runtime.enter();
-        networks.push(open_network(index, sockets, &sides, config, &mut entropy).map_err(system)?);
+        networks
+            .push(open_network(index, sockets, &configs, config, &mut entropy).map_err(system)?);
     }
 
     // Metrics and HTTP.
     let web = Web::new(config, certificates);
     let (resources, priority_events) = LinkResources::new(&config.limits, web.signatures.clone());
-    let mut measured = Registry::with_prefix(http::PREFIX);
-    commits.register(&mut measured);
+    let mut registry = Registry::with_prefix(http::PREFIX);
+    commits.register(&mut registry);
     let times = ThreadTimes::default();
-    times.register(&mut measured);
-    let audit = Audit::new(config.access.auth, &mut measured);
-    resources.request_times.register(&mut measured);
-    measured
+    times.register(&mut registry);
+    let audit = Audit::new(config.access.auth, &mut registry);
+    resources.request_times.register(&mut registry);
+    registry
         .register_collector(Box::new(ResourceCollector::new(config, Arc::clone(&renewal.current))));
     let traffic = RegionTraffic::default();
-    measured.register_collector(Box::new(traffic.clone()));
+    registry.register_collector(Box::new(traffic.clone()));
     let http = HttpServer::new(
-        http_setup(config, local_address, measured, Arc::clone(&renewal.current))?,
+        http_setup(config, local_address, registry, Arc::clone(&renewal.current))?,
         web.clone(),
     );
 
@@ -122,6 +123,12 @@ pub(super) fn assemble(
         node.trace();
     }
     let span_ids = ChaCha8Rng::from_seed(seed(&mut entropy));
+    let telemetry = Telemetry {
+        meter: Meter::new(resources.request_times.clone()),
+        audit,
+        tracer: Tracer::start(&config.traces, facts.node, &config.name, clock.now(), span_ids),
+        traffic,
+    };
     let node = NodeParts {
         node,
         effects,
@@ -135,10 +142,7 @@ pub(super) fn assemble(
         stored,
         web: web.clone(),
         authenticator: Authenticator::new(&config.access, &identity.secrets),
-        meter: Meter::new(resources.request_times.clone()),
-        audit,
-        tracer: Tracer::start(&config.traces, facts.node, &config.name, clock.now(), span_ids),
-        traffic,
+        telemetry,
     };
     let acceptor = AcceptorLimits::new(&config.limits, window_bytes);
     let shared = SharedNetwork { web, http, acceptor, resources };
@@ -149,16 +153,18 @@ pub(super) fn assemble(
 fn open_network(
     index: u8,
     sockets: ThreadSockets,
-    sides: &Sides,
+    configs: &QuicConfigs,
     config: &ServerConfig,
     entropy: &mut ChaCha8Rng,
 ) -> io::Result<NetworkParts> {
     let own = config.identity();
-    let open = |socket, sides, number| {
-        endpoint::open(socket, sides, own.secrets.first(), own.node, number)
+    let open = |socket, configs, number| {
+        endpoint::open(socket, configs, own.secrets.first(), own.node, number)
     };
-    let endpoint = open(sockets.udp, Some(sides), index)?;
+    let endpoint = open(sockets.udp, Some(configs), index)?;
     let listener = TcpListener::from_std(sockets.tcp)?;
+
+    // Only the first thread dials other nodes.
     if index > 0 {
         return Ok(NetworkParts { index, endpoint, listener, dialing: None });
     }
@@ -169,7 +175,7 @@ fn open_network(
             Some(socket) => open(socket, None, DIALING_SOCKET)?,
             None => endpoint.clone(),
         },
-        sides: sides.dialer.clone(),
+        configs: configs.dialer.clone(),
         book: AddressBook::open(&config.data_dir)?,
         seeds: config.seeds.clone(),
         random_seed: seed(entropy),
@@ -185,11 +191,15 @@ fn node_config(
     window_bytes: u32,
 ) -> NodeConfig {
     let Facts { cluster, node, local_address, .. } = *facts;
-    let or = |addresses: Vec<String>, otherwise: &[String]| {
-        if addresses.is_empty() { otherwise.to_vec() } else { addresses }
-    };
-    let advertise_peer = or(config.advertise_peer, &[local_address.to_string()]);
-    let advertise_client = or(config.advertise_client, &advertise_peer);
+    // Clients use the addresses for nodes by default, and those default to the listen address.
+    let mut advertise_peer = config.advertise_peer;
+    if advertise_peer.is_empty() {
+        advertise_peer.push(local_address.to_string());
+    }
+    let mut advertise_client = config.advertise_client;
+    if advertise_client.is_empty() {
+        advertise_client.clone_from(&advertise_peer);
+    }
 
     NodeConfig {
         cluster,
@@ -221,14 +231,14 @@ fn node_config(
 fn http_setup(
     config: &ServerConfig,
     address: SocketAddr,
-    measured: Registry,
+    registry: Registry,
     certificates: Arc<CurrentCertificates>,
 ) -> Result<http::HttpSetup, StartError> {
     Ok(http::HttpSetup {
         files: web_files(config)?,
         secure: Secure::new(config, address, certificates)?,
         access: config.access.clone(),
-        measured,
+        measured: registry,
         connections_max: config.limits.load.connections_max,
         data_dir: config.data_dir.clone(),
     })
@@ -243,7 +253,8 @@ fn web_files(config: &ServerConfig) -> Result<http::Files, StartError> {
 }
 
 /// Opens the store, which is created if it does not exist, and starts its threads. Also returns
-/// whether files were set aside.
+/// whether the directory has files that were *set aside*: damaged or outdated ones, which the node
+/// keeps but no longer uses.
 fn open_storage(
     config: &ServerConfig,
     node: NodeId,
@@ -281,7 +292,8 @@ fn open_storage(
                 (StorageThreads::closed(failure, done), recovered)
             }
         };
-    Ok((storage, recovered, !set_aside::numbers(&disk).map_err(system)?.is_empty()))
+    let has_set_aside = !set_aside::numbers(&disk).map_err(system)?.is_empty();
+    Ok((storage, recovered, has_set_aside))
 }
 
 /// Rounds the size of a WAL file up to whole blocks, of which it needs at least two.
@@ -306,5 +318,6 @@ fn seed(entropy: &mut ChaCha8Rng) -> [u8; 32] {
 /// The number of the socket that only dials. Those on the node's port have the index of their
 /// thread.
 const DIALING_SOCKET: u8 = u8::MAX;
-/// Least gain for which the store copies its rows. Guess: about the size of a file with a few rows.
+/// Least space that a compaction must free. Guess: about the size of a file with a few rows. With
+/// less, small files would be copied again and again; with more, they keep more unused space.
 const COMPACTION_BYTES_MIN: u64 = 4 << 20;

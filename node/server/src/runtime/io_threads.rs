@@ -147,7 +147,7 @@ impl Io {
     /// Gives a command to the networks of all threads.
     pub(super) fn broadcast(&mut self, command: NetworkCommand) {
         match self {
-            Self::Local { network, .. } => network.follow(command),
+            Self::Local { network, .. } => network.perform_network_command(command),
             Self::Threads { threads, .. } => {
                 for thread in threads {
                     thread.unsent.commands.push(QueuedCommand::Network(command.clone()));
@@ -199,7 +199,7 @@ impl IoThread {
                 for command in batch.commands {
                     match command {
                         QueuedCommand::Connection(id, command) => network.perform(id, command),
-                        QueuedCommand::Network(command) => network.follow(command),
+                        QueuedCommand::Network(command) => network.perform_network_command(command),
                         QueuedCommand::Finish => return network.finish().await,
                     }
                 }
@@ -217,6 +217,8 @@ async fn forward(mut events: mpsc::Receiver<Event>, batches: mpsc::Sender<Vec<Ev
     loop {
         let mut batch = Vec::new();
         events.recv_many(&mut batch, BATCH_COUNT_MAX).await;
+
+        // An error means that the event loop has ended.
         let Ok(place) = batches.reserve().await else { return pending().await };
         // Further events may have come while the queue was full.
         fill_batch(&mut events, &mut batch);
@@ -243,7 +245,9 @@ fn call_bytes(call: &PeerCall) -> usize {
 
 /// How often an I/O thread adds its processor time to the metric.
 const CPU_TIME_PERIOD: Duration = Duration::from_secs(1);
-/// Most events in a batch. Guess: about as many small writes as one sync of the WAL covers.
+/// Most events in a batch. Guess: about as many small writes as one sync of the WAL covers. Larger
+/// batches make iterations longer, which delays every request in them. Smaller ones need more syncs
+/// and wake-ups.
 pub(super) const BATCH_COUNT_MAX: usize = 1_024;
 /// Most memory of the requests to other nodes that wait for an I/O thread. It is reached only if
 /// that thread does not run. A smaller limit would refuse the writes of a single busy iteration.

@@ -22,7 +22,7 @@ use crate::connection::event::{Event, EventSender, LinkResources};
 use crate::http::{HttpServer, OpenConnections, Web};
 use crate::peer::address_book::AddressBook;
 use crate::peer::{Dialer, PeerContact, PeerLinks};
-use crate::quic::endpoint::{self, DialerSides, Sides};
+use crate::quic::endpoint::{self, DialerConfigs, QuicConfigs};
 
 /// What the networks of all threads share.
 pub(super) struct SharedNetwork {
@@ -45,7 +45,7 @@ pub(super) struct NetworkParts {
 pub(super) struct DialingParts {
     pub(super) own: NodeId,
     pub(super) endpoint: Endpoint,
-    pub(super) sides: DialerSides,
+    pub(super) configs: DialerConfigs,
     pub(super) book: AddressBook,
     /// The configured seed addresses.
     pub(super) seeds: Vec<String>,
@@ -70,7 +70,7 @@ pub(super) enum NetworkCommand {
     /// Dial all nodes without a link now.
     Redial,
     /// Use another certificate for new connections.
-    Renew(Arc<Sides>),
+    Renew(Arc<QuicConfigs>),
     /// Neither accept nor open further QUIC connections.
     StopConnecting,
     /// Drop the sender. That tells its receiver that all earlier commands are performed.
@@ -102,7 +102,7 @@ impl Network {
     }
 
     /// Performs a command for the whole network.
-    pub(super) fn follow(&mut self, command: NetworkCommand) {
+    pub(super) fn perform_network_command(&mut self, command: NetworkCommand) {
         match (command, &mut self.peers) {
             (NetworkCommand::Learn { member, contact }, Some(peers)) => {
                 peers.learn(&member, contact)
@@ -115,10 +115,10 @@ impl Network {
                 | NetworkCommand::Redial,
                 None,
             ) => {}
-            (NetworkCommand::Renew(sides), peers) => {
-                endpoint::renew(&self.endpoint, &sides);
+            (NetworkCommand::Renew(configs), peers) => {
+                endpoint::renew(&self.endpoint, &configs);
                 if let Some(peers) = peers {
-                    peers.renew(sides.dialer.clone());
+                    peers.renew(configs.dialer.clone());
                 }
             }
             (NetworkCommand::StopConnecting, peers) => {
@@ -147,7 +147,7 @@ impl Network {
 
 impl DialingParts {
     fn start(self, sender: EventSender) -> PeerLinks {
-        let dialer = Dialer::new(self.endpoint, self.sides, sender);
+        let dialer = Dialer::new(self.endpoint, self.configs, sender);
         let mut peers = PeerLinks::new(dialer, self.own, self.random_seed, self.book);
         for seed in self.seeds {
             peers.find(seed);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::event_loop::Control;
-use crate::quic::endpoint::{self, Sides};
+use crate::quic::endpoint::{self, QuicConfigs};
 use crate::tls::current::CurrentCertificates;
 use crate::tls::web_certificate::WebCertificates;
 use crate::tls::{NodeIdentity, NodeTls, TlsError};
@@ -28,10 +28,10 @@ impl Renewer {
     /// # Errors
     /// The files are missing or invalid. The node keeps its current certificate.
     pub async fn renew(&self) -> Result<(), TlsError> {
-        let (sides, _) = self.renewal.sides()?;
+        let (configs, _) = self.renewal.configs()?;
         if let Some(control) = self.control.upgrade() {
             // If the node has ended, there is nothing to do.
-            let _ = control.send(Control::Renew(Arc::new(sides))).await;
+            let _ = control.send(Control::Renew(Arc::new(configs))).await;
         }
         Ok(())
     }
@@ -55,9 +55,9 @@ impl Renewal {
     }
 
     /// Creates the QUIC settings, and the hash of the certificate authority for clients.
-    pub(crate) fn sides(&self) -> Result<(Sides, String), TlsError> {
+    pub(crate) fn configs(&self) -> Result<(QuicConfigs, String), TlsError> {
         let tls = NodeTls::new(&self.identity, Arc::clone(&self.web))?;
         self.current.set_node(Arc::clone(&tls.certificate));
-        Ok((endpoint::sides(&tls, self.window_bytes), tls.ca_pin))
+        Ok((endpoint::configs(&tls, self.window_bytes), tls.ca_pin))
     }
 }

@@ -130,7 +130,7 @@ impl Server {
                 let reserve_bytes = config.limits.disk.reserve_bytes as u64;
                 if let Some(how) = threads::run(&config, sockets, controls, started) {
                     // After a drop, no receiver waits for this message.
-                    let _ = end.send(conclude(how, &data_dir, reserve_bytes));
+                    let _ = end.send(outcome_of(how, &data_dir, reserve_bytes));
                 }
             })
             .map_err(system)?;
@@ -251,8 +251,9 @@ impl Stopper {
     }
 }
 
-/// Returns how a node has ended. If it has asked for that, lets its next start set the files aside.
-fn conclude(end: LoopEnd, data_dir: &Path, reserve_bytes: u64) -> Result<(), ServerFailure> {
+/// Converts the end of the loop to the result for the caller. If the node has given up its files,
+/// this also leaves a mark in the data directory, so that the next start sets them aside.
+fn outcome_of(end: LoopEnd, data_dir: &Path, reserve_bytes: u64) -> Result<(), ServerFailure> {
     Err(match end {
         LoopEnd::Stopped | LoopEnd::Abandoned => return Ok(()),
         LoopEnd::Panicked => ServerFailure::Panicked,

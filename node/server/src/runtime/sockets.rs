@@ -44,8 +44,8 @@ impl Sockets {
         }
     }
 
-    /// Returns sockets for `count` threads. The first socket was bound alone, so the port was
-    /// free; and a second process that begins in the same way still fails.
+    /// Returns sockets for `count` threads, which share the port. Sharing is turned on only here,
+    /// after `bind`, so that a second node on the same port still gets an error.
     pub(crate) fn divide(self, count: u8) -> io::Result<Vec<ThreadSockets>> {
         let Self { udp, tcp } = self;
         if count == 1 {
@@ -55,8 +55,8 @@ impl Sockets {
         endpoint::share_port(&SockRef::from(&udp))?;
         let others =
             (1..count).map(|_| endpoint::bind(address, true)).collect::<io::Result<Vec<_>>>()?;
-        // The rest of a handshake that has begun already would reach another socket. Its sender
-        // repeats the first packet.
+        // Drop the packets that came while there was only one socket. The rest of their handshakes
+        // could reach another thread. Their senders will repeat them.
         for _ in 0..EARLY_PACKETS_MAX {
             if udp.recv(&mut [0]).is_err() {
                 break;

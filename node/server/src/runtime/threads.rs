@@ -33,6 +33,7 @@ pub(super) fn run(
     controls: mpsc::Receiver<Control>,
     started: oneshot::Sender<Result<(Facts, Renewal), StartError>>,
 ) -> Option<LoopEnd> {
+    // The first runtime is the main thread's. Without I/O threads, it also serves the connections.
     let runtime = |_| tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtimes: Vec<Runtime> = match (0..=config.io_threads).map(runtime).collect() {
         Ok(runtimes) => runtimes,

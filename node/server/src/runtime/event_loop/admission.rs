@@ -1,4 +1,5 @@
-//! Admission of clients, HTTP callers and other nodes.
+//! Decides whether clients, HTTP callers and other nodes may use this node. A new connection begins
+//! with a *hello*, and its task waits for the answer from here.
 //!
 //! Invariants: every client is authenticated by the `Authenticator`. Refused clients are in the
 //! audit log, and refused nodes in the log. A stopping node accepts no new connections, except for
@@ -34,7 +35,7 @@ use crate::runtime::network::NetworkCommand;
 
 impl EventLoop {
     /// Authenticates a client that has sent its hello, and returns the response to it.
-    pub(super) fn welcome(
+    pub(super) fn accept_client(
         &mut self,
         now: Now,
         connection: ConnectionId,
@@ -44,7 +45,7 @@ impl EventLoop {
         if self.stage != StopStage::Serving {
             return Err(stopping());
         }
-        let principal = self.recognize(now, credentials)?;
+        let principal = self.authenticate(now, credentials)?;
         self.admit_operation(now, &principal)?;
         let welcome = self.node.welcome(now, hello, &principal)?;
         self.token_checks.add(connection, &principal);
@@ -54,12 +55,12 @@ impl EventLoop {
     }
 
     /// Authenticates an HTTP caller, and checks the session that it presents.
-    pub(super) fn caller(
+    pub(super) fn http_caller(
         &mut self,
         now: Now,
         credentials: &PresentedCredentials,
     ) -> Result<Caller, RequestError> {
-        let principal = self.recognize(now, credentials)?;
+        let principal = self.authenticate(now, credentials)?;
         let session = match credentials.session {
             Some(grant) => self.node.check_session(now, grant, &principal).map(|()| grant.actor)?,
             // Session 0 stands for callers that do not bind operations.
@@ -78,27 +79,29 @@ impl EventLoop {
     }
 
     /// Grants a session to an HTTP caller.
-    pub(super) fn grant(
+    pub(super) fn grant_session(
         &mut self,
         now: Now,
         credentials: &PresentedCredentials,
     ) -> Result<SessionGrant, RequestError> {
-        let principal = self.recognize(now, credentials)?;
+        let principal = self.authenticate(now, credentials)?;
         self.admit_operation(now, &principal)?;
         self.node.grant_session(now, &principal)
     }
 
     /// Authenticates a client, and checks that its token has not expired or been revoked since.
-    pub(super) fn recognize(
+    pub(super) fn authenticate(
         &mut self,
         now: Now,
         credentials: &PresentedCredentials,
     ) -> Result<Arc<Principal>, RequestError> {
         let is_new = credentials.principal().is_none();
         self.authenticator.admit_anonymous(credentials, self.node.policy());
+
+        // Verify the token, and note what the result has depended on.
         let mut is_unknown = false;
         let mut issuers = IssuerLookup::new(self.node.policy(), self.node.issuer_keys());
-        let found = self.authenticator.recognize(
+        let principal = self.authenticator.recognize(
             credentials,
             |id| {
                 let known = self.node.credential(id);
@@ -108,13 +111,18 @@ impl EventLoop {
             &mut issuers,
             now.wall,
         );
-        let may_lack_policy = issuers.has_used_policy && found.is_err();
+        let may_lack_policy = issuers.has_used_policy && principal.is_err();
+
+        // The token may be signed with a key that its provider has only just published.
         if let Some(url) = issuers.to_fetch {
             self.handle(Input::IssuerKeyMissing { url });
         }
         if is_new {
             self.web.cache.keep_principal(credentials);
         }
+
+        // The token may be valid, and only this node's copy of the cluster metadata be behind.
+        // Unless the node can exclude that, it responds `not_serving`, and the client tries again.
         if is_unknown {
             self.node.knows_new_credentials()?;
         } else if may_lack_policy {
@@ -123,14 +131,19 @@ impl EventLoop {
             self.node.knows_credentials()?;
         }
         // The result may have been cached before the token expired.
-        let found =
-            found.and_then(|principal| self.node.check_proof(now, &principal).map(|()| principal));
-        let found = found.inspect_err(|error| {
-            self.audit.refused_unknown(now.instant, credentials.address(), error)
+        let principal = principal
+            .and_then(|principal| self.node.check_proof(now, &principal).map(|()| principal));
+        let principal = principal.inspect_err(|error| {
+            self.telemetry.audit.refused_unknown(now.instant, credentials.address(), error)
         })?;
-        let counted = credentials.belongs_to(|| self.node.budget().account(found.tenant));
-        counted.inspect_err(|error| self.audit.throttled_client(now.instant, &found, error))?;
-        Ok(found)
+
+        // An HTTP connection counts against its tenant's quota of connections from its first
+        // authenticated request on.
+        let counted = credentials.belongs_to(|| self.node.budget().account(principal.tenant));
+        counted.inspect_err(|error| {
+            self.telemetry.audit.throttled_client(now.instant, &principal, error)
+        })?;
+        Ok(principal)
     }
 
     /// Ends the connections whose principals are no longer valid. Their refusals must have been
@@ -141,6 +154,7 @@ impl EventLoop {
             .run_if_due(io, began, node.policy(), |principal| node.check_proof(*now, principal));
     }
 
+    /// Fetches the keys of a login provider in the background. The result returns as an input.
     pub(super) fn fetch_issuer_keys(&self, fetch: KeyFetch) {
         let sender = self.priority_sender.clone();
         spawn_local(async move {
@@ -148,33 +162,39 @@ impl EventLoop {
         });
     }
 
-    /// Counts an action that is no request, such as a hello, for the rate of a credential.
+    /// Counts a hello, or a similar action that is no request, against the rate limit of its
+    /// credential.
     fn admit_operation(&mut self, now: Now, principal: &Principal) -> Result<(), RequestError> {
         let account = self.node.budget().account(principal.tenant);
         let admitted =
             account.admit_operations(now.instant, 1).map_err(|error| account.refuse(error));
-        admitted.inspect_err(|error| self.audit.throttled_client(now.instant, principal, error))
+        admitted.inspect_err(|error| {
+            self.telemetry.audit.throttled_client(now.instant, principal, error)
+        })
     }
 
     /// Counts a request that admission control has refused, or the refused items of a batch.
     pub(super) fn count_refusals(
         &mut self,
-        of: (ConnectionId, RequestId),
+        key: (ConnectionId, RequestId),
         result: &Result<ClientResponse, RequestError>,
         now: Instant,
     ) {
         if let Ok(ClientResponse::Batch(items)) = result {
             for item in items.iter() {
-                self.count_refusals(of, item, now);
+                self.count_refusals(key, item, now);
             }
         } else if let Err(
             error @ (RequestError::Overloaded { .. } | RequestError::QuotaExceeded { .. }),
         ) = result
         {
-            let tenant =
-                self.audit.principal(of).map_or(Tenant::OPERATOR, |principal| principal.tenant);
+            let tenant = self
+                .telemetry
+                .audit
+                .principal(key)
+                .map_or(Tenant::OPERATOR, |principal| principal.tenant);
             self.node.budget().account(tenant).refuse(error.clone());
-            self.audit.throttled(now, of, error);
+            self.telemetry.audit.throttled(now, key, error);
         }
     }
 
@@ -186,14 +206,15 @@ impl EventLoop {
         credentials: &PresentedCredentials,
         right: Option<Right>,
     ) -> Result<Account, RequestError> {
-        let known = self.recognize(now, credentials)?;
+        let known = self.authenticate(now, credentials)?;
         let account = self.node.budget().account(known.tenant);
         // An authentication-only check is followed by the real request, and that one is
         // rate-limited.
         let Some(right) = right else { return Ok(account) };
         self.admit_operation(now, &known)?;
         let permitted = known.rights.check_everywhere(right);
-        permitted.inspect_err(|error| self.audit.refused(now.instant, &known, None, error))?;
+        permitted
+            .inspect_err(|error| self.telemetry.audit.refused(now.instant, &known, None, error))?;
         Ok(account)
     }
 
@@ -203,14 +224,14 @@ impl EventLoop {
     }
 
     /// Accepts the link of a node that has dialed this one, and returns this node's hello.
-    pub(super) fn greet(
+    pub(super) fn accept_peer(
         &mut self,
         link: LinkId,
         source: IpAddr,
         hello: &PeerHello,
     ) -> Result<PeerHello, RequestError> {
         if !self.is_self(hello) {
-            let link = self.admit(link.into(), hello)?;
+            let link = self.admit_link(link.into(), hello)?;
             self.connections.add_incoming(link);
             self.learn(hello.member.clone(), Some(PeerContact::Source(source)));
         }
@@ -218,9 +239,13 @@ impl EventLoop {
     }
 
     /// Notes which node has responded at a seed's address.
-    pub(super) fn found(&mut self, hello: &PeerHello, seed: String) -> Result<(), RequestError> {
+    pub(super) fn on_seed_found(
+        &mut self,
+        hello: &PeerHello,
+        seed: String,
+    ) -> Result<(), RequestError> {
         if !self.is_self(hello) {
-            self.check(hello)?;
+            self.check_peer(hello)?;
             self.learn(hello.member.clone(), Some(PeerContact::Seed(seed.clone())));
         }
         self.handle(Input::SeedFound { seed, node: hello.member.node });
@@ -229,7 +254,7 @@ impl EventLoop {
 
     /// Accepts a link that this node has dialed.
     pub(super) fn peer_up(&mut self, link: OutboxId, hello: PeerHello) -> Result<(), RequestError> {
-        let link = self.admit(link, &hello)?;
+        let link = self.admit_link(link, &hello)?;
         self.connections.add_outgoing(link);
         self.learn(hello.member.clone(), None);
         info!(node = %link.node, name = hello.member.name, "peer connected");
@@ -256,7 +281,7 @@ impl EventLoop {
         hello: &PeerHello,
         is_incoming: bool,
     ) -> Result<(), RequestError> {
-        if matches!(self.stage, StopStage::Parting(_)) {
+        if matches!(self.stage, StopStage::Closing(_)) {
             return Err(stopping());
         }
         self.check_trust(hello)?;
@@ -266,32 +291,37 @@ impl EventLoop {
         Ok(())
     }
 
+    /// Returns whether a hello comes from this very process, as when a seed names its own address.
     fn is_self(&self, hello: &PeerHello) -> bool {
         (hello.member.node, hello.member.boot_nonce) == self.own
     }
 
     /// Admits the link of a process, and closes the links with other processes of its node. They
     /// are dead even if no error has shown it yet.
-    fn admit(&mut self, id: OutboxId, hello: &PeerHello) -> Result<Link, RequestError> {
-        self.check(hello)?;
+    fn admit_link(&mut self, id: OutboxId, hello: &PeerHello) -> Result<Link, RequestError> {
+        self.check_peer(hello)?;
         let Member { node, boot_nonce, ref region, .. } = hello.member;
         let is_superseded = |link: &&Link| link.node == node && link.boot_nonce != boot_nonce;
         for link in self.connections.links().filter(is_superseded) {
             self.io.send(link.id, Command::Close);
         }
+
+        // Traffic between regions has a metric of its own.
         if !region.is_empty() && *region != self.node.hello().member.region {
-            self.io.send(id, Command::CountTraffic(self.traffic.counter(region)));
+            self.io.send(id, Command::CountTraffic(self.telemetry.traffic.counter(region)));
         }
         Ok(Link { id, node, boot_nonce })
     }
 
-    fn check(&mut self, hello: &PeerHello) -> Result<(), RequestError> {
+    /// Checks that this node takes new links, and trusts the sender of the hello.
+    fn check_peer(&mut self, hello: &PeerHello) -> Result<(), RequestError> {
         if self.stage != StopStage::Serving {
             return Err(stopping());
         }
         self.check_trust(hello)
     }
 
+    /// Lets the node check a hello, unless fault injection has cut its sender off.
     fn check_trust(&mut self, hello: &PeerHello) -> Result<(), RequestError> {
         if self.cut.contains(&hello.member.node) {
             return Err(RequestError::NotServing {

@@ -117,7 +117,7 @@ mod tests {
                 Load::new(LoadLimits::default()).into(),
                 RemoteKind::Client,
             );
-            outbox.bill(&budget.account("ada"));
+            outbox.charge_to(&budget.account("ada"));
             outbox.admit(None, RequestId(1), 10);
             connections.add_client(connection);
             connections.remove_client(connection, outbox.take_requests_share());

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{EventLoop, StopStage};
 use crate::connection::command::Command;
-use crate::quic::endpoint::Sides;
+use crate::quic::endpoint::QuicConfigs;
 use crate::runtime::network::NetworkCommand;
 
 /// Orders from the program that runs the server.
@@ -18,7 +18,7 @@ pub(crate) enum Control {
     /// Respond to the open requests, say goodbye, and stop.
     Stop,
     /// Use another certificate for new connections.
-    Renew(Arc<Sides>),
+    Renew(Arc<QuicConfigs>),
     /// Return the node's status.
     Status { reply_to: oneshot::Sender<Status> },
     /// Respond when the node serves data.
@@ -39,12 +39,12 @@ impl EventLoop {
         match control {
             Control::Stop if !self.web.lame_duck.has_begun() => self.begin_stop(),
             // A stopping node accepts no new connections, so the certificate does not matter.
-            Control::Renew(sides) if self.stage == StopStage::Serving => {
-                self.io.broadcast(NetworkCommand::Renew(sides))
+            Control::Renew(configs) if self.stage == StopStage::Serving => {
+                self.io.broadcast(NetworkCommand::Renew(configs))
             }
             Control::Stop | Control::Renew(_) => {}
             Control::Status { reply_to } => _ = reply_to.send(self.status()),
-            Control::AwaitServing { serves } => self.awaiting.push(serves),
+            Control::AwaitServing { serves } => self.serving_waiters.push(serves),
             Control::AntiEntropy => self.handle(Input::AntiEntropy),
             Control::Cut { nodes, done } => {
                 self.cut_off(nodes);
@@ -55,8 +55,8 @@ impl EventLoop {
 
     /// Responds to the callers that wait for the node to serve, if it does.
     pub(super) fn tell_if_serving(&mut self) {
-        if !self.awaiting.is_empty() && self.node.status(self.now.instant).serving.is_ok() {
-            for serves in self.awaiting.drain(..) {
+        if !self.serving_waiters.is_empty() && self.node.status(self.now.instant).serving.is_ok() {
+            for serves in self.serving_waiters.drain(..) {
                 _ = serves.send(());
             }
         }

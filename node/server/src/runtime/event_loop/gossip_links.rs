@@ -71,5 +71,6 @@ impl GossipLinks {
 }
 
 /// Most messages that wait for one connection. Guess: some probes and acks. New ones replace the
-/// oldest.
+/// oldest. With fewer, a slow handshake loses more gossip; more would mostly keep probes that have
+/// timed out.
 const WAITING_COUNT_MAX: usize = 16;

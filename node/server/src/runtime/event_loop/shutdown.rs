@@ -3,6 +3,13 @@
 //!
 //! Invariant: each stage has a deadline, so a stop always ends, unless a disk or a name lookup
 //! hangs.
+//!
+//! ```text
+//! Serving -> Draining -> Leaving -> Closing -> (the loop ends)
+//! ```
+//!
+//! While the stage is still `Serving`, a stop can first wait for HTTP clients to move to other
+//! nodes (`http::lame_duck`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,10 +32,12 @@ pub(super) enum StopStage {
     /// The other nodes are being told that this one leaves, until this time at most.
     Leaving(Instant),
     /// Every connection got its goodbye, and can close until this time.
-    Parting(Instant),
+    Closing(Instant),
 }
 
 impl EventLoop {
+    /// Begins a graceful stop. If the lame duck phase has anything to wait for, `Event::Drain`
+    /// follows at its end.
     pub(super) fn begin_stop(&mut self) {
         if !self.web.lame_duck.begin() {
             return self.begin_drain();
@@ -41,6 +50,7 @@ impl EventLoop {
         });
     }
 
+    /// Begins to refuse the requests of clients.
     pub(super) fn begin_drain(&mut self) {
         self.stage = StopStage::Draining(Instant::now() + DRAIN_WITHIN);
         self.handle(Input::Drain);
@@ -50,16 +60,16 @@ impl EventLoop {
     pub(super) fn continue_stop(&mut self) {
         let now = Instant::now();
         if let StopStage::Draining(until) = self.stage
-            && (now >= until || self.meter.in_flight_count() == 0 && self.node.may_stop())
+            && (now >= until || self.telemetry.meter.in_flight_count() == 0 && self.node.may_stop())
         {
             self.handle(Input::Leave);
-            self.perform();
+            self.perform_effects();
             self.stage = StopStage::Leaving(now + LEAVE_WITHIN);
         }
         if let StopStage::Leaving(until) = self.stage
             && (now >= until || self.node.has_left())
         {
-            self.stage = StopStage::Parting(now + CLOSE_WITHIN);
+            self.stage = StopStage::Closing(now + CLOSE_WITHIN);
             self.say_goodbye();
         }
     }
@@ -77,13 +87,14 @@ impl EventLoop {
     }
 
     /// Returns whether a graceful stop is complete.
-    pub(super) fn has_parted(&self) -> bool {
-        matches!(self.stage, StopStage::Parting(until) if Instant::now() >= until || self.connections.is_empty())
+    pub(super) fn has_stopped(&self) -> bool {
+        let StopStage::Closing(until) = self.stage else { return false };
+        Instant::now() >= until || self.connections.is_empty()
     }
 
     pub(super) async fn finish(self) -> LoopEnd {
         self.io.finish().await;
-        self.tracer.end().await;
+        self.telemetry.tracer.end().await;
         // Closes the files when all submitted work is done.
         drop(self.storage);
         LoopEnd::Stopped

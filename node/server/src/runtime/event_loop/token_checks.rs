@@ -71,6 +71,8 @@ impl TokenChecks {
                 client.failed_count = 0;
                 continue;
             };
+
+            // `NotServing` means that the policy has changed. That skips the first stage.
             let least = if matches!(error, RequestError::NotServing { .. }) { 2 } else { 1 };
             client.failed_count = client.failed_count.saturating_add(1).max(least);
             match client.failed_count {
@@ -82,5 +84,7 @@ impl TokenChecks {
     }
 }
 
-/// Interval of the checks. Guess: longer than a usual request.
+/// Interval of the checks. Guess: longer than a usual request. A shorter one could end a connection
+/// before its open requests have finished; a longer one lets revoked clients keep their connections
+/// for longer.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
