@@ -1,4 +1,5 @@
-//! Authentication: finds the principal behind an access token.
+//! Authentication: finds the *principal* behind an access token, that is, the caller's name and
+//! rights.
 //!
 //! Shape: there are four kinds of tokens. An *operator's* token is derived from the cluster secret.
 //! For a *registered* token, the cluster metadata contains its hash. A *signed* token (`signed`)
@@ -104,7 +105,7 @@ impl ClusterSecret {
 /// verification.
 #[derive(Clone)]
 pub(crate) struct PresentedCredentials {
-    shown: Arc<PresentedToken>,
+    presented: Arc<PresentedToken>,
     /// The session in which the caller writes, if it has one.
     pub(crate) session: Option<SessionGrant>,
 }
@@ -115,7 +116,7 @@ struct PresentedToken {
     address: Option<IpAddr>,
     /// The permit of the HTTP connection that presented the token.
     permit: Option<Arc<ConnectionPermit>>,
-    /// What `signatures` has found out.
+    /// The signature checks that the connection's thread has made in advance (`signatures`).
     signatures: OnceLock<Vec<CheckedSignature>>,
     verdict: OnceLock<Result<Arc<Principal>, RequestError>>,
 }
@@ -123,7 +124,7 @@ struct PresentedToken {
 impl PresentedCredentials {
     /// Creates credentials without an HTTP connection and without a session.
     pub(crate) fn new(token: Option<String>, is_private: bool, address: Option<IpAddr>) -> Self {
-        let shown = PresentedToken {
+        let presented = PresentedToken {
             token,
             is_private,
             address,
@@ -131,7 +132,7 @@ impl PresentedCredentials {
             signatures: OnceLock::new(),
             verdict: OnceLock::new(),
         };
-        Self { shown: Arc::new(shown), session: None }
+        Self { presented: Arc::new(presented), session: None }
     }
 
     /// Creates credentials that were presented on the HTTP connection with this permit.
@@ -141,7 +142,7 @@ impl PresentedCredentials {
         is_private: bool,
     ) -> Self {
         let address = permit.as_ref().and_then(|permit| permit.address());
-        let shown = PresentedToken {
+        let presented = PresentedToken {
             token,
             is_private,
             address,
@@ -149,25 +150,25 @@ impl PresentedCredentials {
             signatures: OnceLock::new(),
             verdict: OnceLock::new(),
         };
-        Self { shown: Arc::new(shown), session: None }
+        Self { presented: Arc::new(presented), session: None }
     }
 
     /// Creates credentials for a request that the node makes itself. They need no verification, and
     /// enter no cache.
     pub(crate) fn of(principal: Principal) -> Self {
         let credentials = Self::new(None, true, None);
-        let _ = credentials.shown.verdict.set(Ok(Arc::new(principal)));
+        let _ = credentials.presented.verdict.set(Ok(Arc::new(principal)));
         credentials
     }
 
     /// Returns the client's address, if it is known.
     pub(crate) fn address(&self) -> Option<IpAddr> {
-        self.shown.address
+        self.presented.address
     }
 
     /// Returns the principal, if the credentials have been verified.
     pub(crate) fn principal(&self) -> Option<&Principal> {
-        self.shown.verdict.get()?.as_deref().ok()
+        self.presented.verdict.get()?.as_deref().ok()
     }
 
     /// Assigns the permit of the connection to a tenant, unless it has one.
@@ -175,7 +176,7 @@ impl PresentedCredentials {
     /// # Errors
     /// `quota_exceeded`.
     pub(crate) fn belongs_to(&self, account: impl FnOnce() -> Account) -> Result<(), RequestError> {
-        let unassigned = self.shown.permit.as_ref().filter(|permit| permit.tenant().is_none());
+        let unassigned = self.presented.permit.as_ref().filter(|permit| permit.tenant().is_none());
         unassigned.map_or(Ok(()), |permit| permit.belongs_to(&account()))
     }
 
@@ -185,7 +186,7 @@ impl PresentedCredentials {
         match self.principal() {
             Some(principal) => ClientKey::Tenant(principal.tenant),
             None => self
-                .shown
+                .presented
                 .permit
                 .as_ref()
                 .map_or(ClientKey::Unauthenticated(None, 0), |permit| permit.unauthenticated()),
@@ -194,7 +195,7 @@ impl PresentedCredentials {
 
     /// Returns the same credentials with a session.
     pub(crate) fn in_session(&self, session: Option<SessionGrant>) -> Self {
-        Self { shown: Arc::clone(&self.shown), session }
+        Self { presented: Arc::clone(&self.presented), session }
     }
 }
 
@@ -216,7 +217,7 @@ impl Authenticator {
 
     /// Recognizes a caller without any token as anonymous, if the policy admits such callers.
     pub(crate) fn admit_anonymous(&self, credentials: &PresentedCredentials, policy: &Arc<Policy>) {
-        let PresentedToken { token: None, address, verdict, .. } = &*credentials.shown else {
+        let PresentedToken { token: None, address, verdict, .. } = &*credentials.presented else {
             return;
         };
         if self.operators.is_some()
@@ -237,26 +238,28 @@ impl Authenticator {
         issuers: &mut IssuerLookup<'_>,
         now: WallTime,
     ) -> Result<Arc<Principal>, RequestError> {
-        let shown = &*credentials.shown;
-        let at_address = |principal| Arc::new(Principal { address: shown.address, ..principal });
-        shown
+        let presented = &*credentials.presented;
+        let at_address =
+            |principal| Arc::new(Principal { address: presented.address, ..principal });
+        presented
             .verdict
-            .get_or_init(|| self.verify(shown, credential, issuers, now).map(at_address))
+            .get_or_init(|| self.verify(presented, credential, issuers, now).map(at_address))
             .clone()
     }
 
     fn verify<'a>(
         &self,
-        shown: &PresentedToken,
+        presented: &PresentedToken,
         credential: impl FnOnce(CredentialId) -> Option<&'a Credential>,
         issuers: &mut IssuerLookup<'_>,
         now: WallTime,
     ) -> Result<Principal, RequestError> {
+        // Without access control, every caller is an operator.
         let Some(operators) = &self.operators else { return Ok(Principal::operator()) };
 
         let refused = |reason: &str| RequestError::Unauthenticated { reason: reason.into() };
-        let token = shown.token.as_ref().ok_or_else(RequestError::token_needed)?;
-        if !shown.is_private {
+        let token = presented.token.as_ref().ok_or_else(RequestError::token_needed)?;
+        if !presented.is_private {
             return Err(refused(
                 "without encryption, tokens are taken only from loopback and `trusted_proxies`; use https",
             ));
@@ -268,7 +271,7 @@ impl Authenticator {
         // A token without the prefix is an issued or a signed one.
         if !token.starts_with(TOKEN_PREFIX) {
             let mut token = Jwt::read(token, now).map_err(refused)?;
-            token.checked = shown.signatures.get().map_or(&[], Vec::as_slice);
+            token.checked = presented.signatures.get().map_or(&[], Vec::as_slice);
             if let Some(verdict) = issuers.recognize(&token, now) {
                 return verdict;
             }
@@ -276,13 +279,15 @@ impl Authenticator {
             return found.map_err(|reason| refused(&reason));
         }
 
+        // The other two kinds are known by their hashes. The comparisons take constant time, so
+        // that their duration tells nothing about a hash.
         let hash = token_hash(token);
         if operators.iter().any(|known| constant_time_eq_32(known, &hash)) {
             return Ok(Principal::operator());
         }
 
-        let is_its = |known: &&Credential| matches!(&known.proof, Proof::Token(its) if constant_time_eq_32(its, &hash));
-        let known = credential(Proof::Token(hash).id()).filter(is_its);
+        let has_this_hash = |known: &&Credential| matches!(&known.proof, Proof::Token(stored) if constant_time_eq_32(stored, &hash));
+        let known = credential(Proof::Token(hash).id()).filter(has_this_hash);
         let known = known.ok_or_else(|| refused("the token is unknown here, or was revoked"))?;
         if known.expires_at.is_some_and(|end| end <= now) {
             return Err(refused("the token has expired"));

@@ -44,6 +44,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::ws::WebSocket;
 use futures_util::future::{Either, select};
 use prometheus_client::registry::Registry;
 use shoal_client::slots::SequenceSlots;
@@ -61,7 +62,7 @@ use crate::auth::signatures::SignatureChecker;
 use crate::config::ServerConfig;
 use crate::connection::event::{Event, EventSender};
 use crate::connection::links::serve_client;
-use crate::limits::connection_limit::ConnectionLimit;
+use crate::limits::connection_limit::{ConnectionLimit, ConnectionPermit};
 use crate::limits::slots::{FairSlot, FairSlots};
 use crate::limits::time_shares::{Payer, TimeShares, step};
 use crate::os::clock::NodeTime;
@@ -76,7 +77,7 @@ use listener::{CountedStream, CountingListener};
 use messages::Messages;
 use middleware::Middleware;
 pub(crate) use routes::WEBTRANSPORT_PATH;
-use routes::{HttpConnection, Site};
+use routes::{HttpConnection, RouteState};
 pub(crate) use secure::Secure;
 use shoal_core::node::ConnectionId;
 
@@ -135,7 +136,7 @@ pub(crate) struct HttpServer {
     /// take a moment to close.
     sockets: Arc<Semaphore>,
     /// Each thread gets a copy with its own `commands`, `short_work` and `event_texts`.
-    site: Site,
+    site: RouteState,
     data_dir: PathBuf,
 }
 
@@ -147,7 +148,7 @@ impl HttpServer {
         let connections_max = connections_max.min(open_files_max() / 8 * 3);
         // The standard library seeds each of these hashers at random.
         let first_slot = RandomState::new().hash_one(());
-        let site = Site {
+        let site = RouteState {
             sequence_slots: Arc::new(SequenceSlots::new(first_slot)),
 
             web,
@@ -180,7 +181,7 @@ impl HttpServer {
         let (commands, receiver) = CommandSender::new();
         let short_work = FairSlots::new(1);
         let event_texts = Arc::default();
-        let site = Arc::new(Site { commands, short_work, event_texts, ..self.site.clone() });
+        let site = Arc::new(RouteState { commands, short_work, event_texts, ..self.site.clone() });
         if is_first {
             spawn_local(history::record(Arc::clone(&site), self.data_dir.clone()));
         }
@@ -219,6 +220,7 @@ async fn accept(listener: CountingListener, acceptor: HttpAcceptor) {
         step().await;
         match listener.accept().await {
             Ok((stream, from)) => {
+                // A proxy stands for many clients, so its connections do not count for its address.
                 let proxies = access.is_proxy(from.ip()).then(|| Arc::clone(&access));
                 let address = proxies.is_none().then_some(from.ip());
                 let Some(permit) = limit.enter(address).map(Arc::new) else { continue };
@@ -234,7 +236,10 @@ async fn accept(listener: CountingListener, acceptor: HttpAcceptor) {
                 let open = open.clone();
                 let shares = Rc::clone(&shares);
                 spawn_local(async move {
-                    let conversation = pin!(converse(stream, link, &secure, routes, &open));
+                    let conversation = pin!(serve_connection(stream, link, &secure, routes, &open));
+
+                    // Until a request has named the client behind a proxy, the work is charged to
+                    // all proxies together.
                     let is_known = || permit.tenant().is_some() || permit.address().is_some();
                     let payer = || if is_known() { permit.payer() } else { Payer::Proxies };
                     let conversation = shares.charge(payer, conversation);
@@ -254,7 +259,7 @@ async fn accept(listener: CountingListener, acceptor: HttpAcceptor) {
 }
 
 /// Serves a connection until it ends or becomes a WebSocket.
-async fn converse(
+async fn serve_connection(
     stream: CountedStream,
     link: HttpConnection,
     secure: &Secure,
@@ -278,55 +283,47 @@ fn set_options(socket: &SockRef<'_>) {
 /// Passes requests from the routes to the event loop.
 async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender: EventSender) {
     while let Some((_slot, command)) = receiver.recv().await {
-        match command {
-            RouteCommand::Status(reply_to) => {
-                if sender.send(Event::Status { reply_to }).await.is_err() {
-                    return;
-                }
-            }
-            RouteCommand::Metrics(reply_to) => {
-                if sender.send(Event::Metrics { reply_to }).await.is_err() {
-                    return;
-                }
-            }
+        let event = match command {
+            RouteCommand::Status(reply_to) => Event::Status { reply_to },
+            RouteCommand::Metrics(reply_to) => Event::Metrics { reply_to },
             RouteCommand::Request { credentials, call, name, reply_to } => {
                 let connection = ConnectionId(sender.next_id().0);
-                if sender
-                    .send(Event::Request { connection, credentials, call: *call, name, reply_to })
-                    .await
-                    .is_err()
-                {
-                    return;
-                }
+                Event::Request { connection, credentials, call: *call, name, reply_to }
             }
-            RouteCommand::Grant { credentials, reply_to } => {
-                if sender.send(Event::Grant { credentials, reply_to }).await.is_err() {
-                    return;
-                }
-            }
+            RouteCommand::Grant { credentials, reply_to } => Event::Grant { credentials, reply_to },
             RouteCommand::Authorize { credentials, right, reply_to } => {
-                if sender.send(Event::Authorize { credentials, right, reply_to }).await.is_err() {
-                    return;
-                }
+                Event::Authorize { credentials, right, reply_to }
             }
             RouteCommand::Client(socket, is_private, permit) => {
-                let sender = sender.clone();
-                spawn_local(async move {
-                    let (reader, writer) = tokio::io::split(Messages::new(*socket));
-                    let served = pin!(serve_client(reader, writer, is_private, &permit, &sender));
-                    let served = sender.shares.charge(|| permit.payer(), served);
-                    match select(pin!(served), pin!(permit.lost())).await {
-                        Either::Left((end, _)) => debug!(%end, "WebSocket ended"),
-                        Either::Right(_) => debug!("WebSocket closed to admit another connection"),
-                    }
-                });
+                spawn_local(serve_websocket(socket, is_private, permit, sender.clone()));
+                continue;
             }
+        };
+        // The send fails only if the event loop has ended.
+        if sender.send(event).await.is_err() {
+            return;
         }
     }
 }
 
-/// Most jobs of `beside` that run at the same time, without the spare one. The other processors are
-/// for storage, and for other programs.
+/// Serves a client on a WebSocket, until it ends or another connection takes its permit.
+async fn serve_websocket(
+    socket: Box<WebSocket>,
+    is_private: bool,
+    permit: ConnectionPermit,
+    sender: EventSender,
+) {
+    let (reader, writer) = tokio::io::split(Messages::new(*socket));
+    let served = pin!(serve_client(reader, writer, is_private, &permit, &sender));
+    let served = sender.shares.charge(|| permit.payer(), served);
+    match select(pin!(served), pin!(permit.lost())).await {
+        Either::Left((end, _)) => debug!(%end, "WebSocket ended"),
+        Either::Right(_) => debug!("WebSocket closed to admit another connection"),
+    }
+}
+
+/// Most jobs of `compute` that run at the same time, without the spare one. The other processors
+/// are for storage, and for other programs.
 const LONG_WORK_COUNT_MAX: usize = 2;
 /// Bytes that the kernel keeps for a connection, beyond those that are in flight.
 #[cfg(target_os = "linux")]

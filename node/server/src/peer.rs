@@ -47,7 +47,7 @@ use crate::connection::event::{Event, EventSender};
 use crate::connection::gossip::{Opened, gossip};
 use crate::connection::links::{DialPurpose, call_peer};
 use crate::connection::outbox::LinkEnd;
-use crate::quic::endpoint::DialerSides;
+use crate::quic::endpoint::DialerConfigs;
 use crate::tls::{NODE_SERVER_NAME, PeerIdentity, untrusted};
 
 /// The known nodes, and what is needed to dial them.
@@ -67,7 +67,7 @@ impl PeerLinks {
         let rng = ChaCha8Rng::from_seed(seed);
         let mut peers = Self { dialer, own, known, book, rng };
         for (node, addresses) in remembered.into_iter().filter(|(node, _)| *node != own) {
-            peers.know(node).remembered.replace(addresses);
+            peers.ensure_known(node).remembered.replace(addresses);
         }
         peers
     }
@@ -76,8 +76,8 @@ impl PeerLinks {
     /// may use the address later.
     pub(crate) fn find(&mut self, seed: String) {
         let dialer = self.dialer.clone();
-        let waits = self.waits();
-        spawn_local(self.dialer.sender.essential(find(dialer, seed, waits)));
+        let backoff = self.backoff();
+        spawn_local(self.dialer.sender.essential(find(dialer, seed, backoff)));
     }
 
     /// Notes the description of a node. Begins to keep a link to it, or dials it at once if there
@@ -86,7 +86,7 @@ impl PeerLinks {
         if member.node == self.own {
             return;
         }
-        let known = self.know(member.node);
+        let known = self.ensure_known(member.node);
         if known.learn(member, contact) {
             info!(node = %member.node, name = member.name, addresses = ?member.advertise_peer, "found a node");
         }
@@ -94,15 +94,20 @@ impl PeerLinks {
     }
 
     /// Returns the entry of a node. If it is new, begins to keep a link to the node.
-    fn know(&mut self, node: NodeId) -> Rc<KnownPeer> {
+    fn ensure_known(&mut self, node: NodeId) -> Rc<KnownPeer> {
         if let Some(known) = self.known.get(&node) {
             return Rc::clone(known);
         }
         let known = Rc::<KnownPeer>::default();
         self.known.insert(node, Rc::clone(&known));
         let dialer = self.dialer.clone();
-        let waits = self.waits();
-        spawn_local(self.dialer.sender.essential(keep(dialer, node, Rc::clone(&known), waits)));
+        let backoff = self.backoff();
+        spawn_local(self.dialer.sender.essential(keep_link(
+            dialer,
+            node,
+            Rc::clone(&known),
+            backoff,
+        )));
         known
     }
 
@@ -124,8 +129,8 @@ impl PeerLinks {
     }
 
     /// Uses another certificate for new connections.
-    pub(crate) fn renew(&self, sides: DialerSides) {
-        self.dialer.sides.replace(sides);
+    pub(crate) fn renew(&self, configs: DialerConfigs) {
+        self.dialer.configs.replace(configs);
     }
 
     /// Returns the endpoint from which this node dials.
@@ -138,14 +143,16 @@ impl PeerLinks {
         self.dialer.is_stopped.set(true);
     }
 
-    fn waits(&mut self) -> Waits {
-        Waits { next: WAIT_MIN, rng: ChaCha8Rng::from_rng(&mut self.rng) }
+    fn backoff(&mut self) -> Backoff {
+        Backoff { next: WAIT_MIN, rng: ChaCha8Rng::from_rng(&mut self.rng) }
     }
 }
 
-async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
-    let mut told = None;
-    let mut complaint = Complaint::default();
+/// Asks again and again which nodes are at a seed's addresses. The node is told of a failure only
+/// when its reason changes.
+async fn find(dialer: Dialer, seed: String, mut backoff: Backoff) {
+    let mut reported_reason = None;
+    let mut error_log = ErrorLog::default();
 
     loop {
         let addresses = resolve(&seed).await;
@@ -154,37 +161,41 @@ async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
         for address in addresses {
             let end = dialer.dial(address, DialPurpose::Find { seed: seed.clone() }).await;
             debug!(seed, %address, %end, "seed lookup ended");
+
+            // A successful lookup ends with `Closed`, right after the hellos.
             if matches!(end, LinkEnd::Closed) {
-                told = None;
+                reported_reason = None;
             } else {
-                complaint.note(&seed, &end);
+                error_log.note(&seed, &end);
                 failure = Some(end.to_string());
             }
         }
 
         let Some(reason) = failure else {
-            waits.reset();
-            tokio::time::sleep(LOOK_AGAIN_AFTER).await;
+            backoff.reset();
+            tokio::time::sleep(SEARCH_AGAIN_AFTER).await;
             continue;
         };
 
-        if told.as_ref() != Some(&reason) {
-            told = Some(reason.clone());
+        if reported_reason.as_ref() != Some(&reason) {
+            reported_reason = Some(reason.clone());
             // The send fails only if the node is stopping, which needs no handling.
             let _ = dialer
                 .sender
                 .send(Event::Input(Input::SeedFailed { seed: seed.clone(), reason }))
                 .await;
         }
-        tokio::time::sleep(waits.next()).await;
+        tokio::time::sleep(backoff.next()).await;
     }
 }
 
+/// Tries a node's addresses until one accepts gossip, and serves that connection until it ends.
 async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>) {
-    let side = dialer.sides.borrow().gossip.clone();
+    let config = dialer.configs.borrow().gossip.clone();
     let mut used = Vec::new();
     while let Some(connection) =
-        reach(node, &known, &mut used, |address| dialer.connect(side.clone(), address)).await
+        connect_to_node(node, &known, &mut used, |address| dialer.connect(config.clone(), address))
+            .await
     {
         let (was_up, end) = dialer.gossip(&connection, node).await;
         debug!(%node, address = %connection.remote_address(), %end, "gossip connection ended");
@@ -197,29 +208,32 @@ async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>) {
 }
 
 /// Keeps a link to a node: dials again whenever an attempt fails or the link ends.
-async fn keep(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>, mut waits: Waits) {
-    let connect = |address| dialer.connect(dialer.peer_side(), address);
+async fn keep_link(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>, mut backoff: Backoff) {
+    let connect = |address| dialer.connect(dialer.peer_config(), address);
     loop {
         let mut used = Vec::new();
-        while let Some(connection) = reach(node, &known, &mut used, connect).await {
+        while let Some(connection) = connect_to_node(node, &known, &mut used, connect).await {
             let began = tokio::time::Instant::now();
             let address = connection.remote_address();
             let end = dialer.call(connection, DialPurpose::Link { node }).await;
             debug!(%node, %address, %end, "link ended");
-            known.complaint.borrow_mut().note(&address.to_string(), &end);
+            known.error_log.borrow_mut().note(&address.to_string(), &end);
+
+            // A link that has lasted was healthy, so the next attempt comes soon, and may use the
+            // same address. After a short one, the other addresses are tried first.
             if began.elapsed() > WAIT_MAX {
-                waits.reset();
+                backoff.reset();
                 break;
             }
         }
-        let _ = timeout(waits.next(), known.wake.notified()).await;
+        let _ = timeout(backoff.next(), known.wake.notified()).await;
     }
 }
 
 /// Connects to a node at an address that is not `used`, and adds that address. Attempts overlap as
 /// in Happy Eyeballs (RFC 8305), so a silent address or name server hardly delays the others. All
 /// restart when the node has moved.
-async fn reach<F: Future<Output = Result<Connection, LinkEnd>>>(
+async fn connect_to_node<F: Future<Output = Result<Connection, LinkEnd>>>(
     node: NodeId,
     known: &KnownPeer,
     used: &mut Vec<SocketAddr>,
@@ -240,7 +254,7 @@ async fn reach<F: Future<Output = Result<Connection, LinkEnd>>>(
                     Ok(_) => debug!(%node, %address, "the address belongs to another node"),
                     Err(end) => {
                         debug!(%node, %address, %end, "cannot connect");
-                        known.complaint.borrow_mut().note(&name, &end);
+                        known.error_log.borrow_mut().note(&name, &end);
                     }
                 }
             }
@@ -275,14 +289,19 @@ async fn resolve(name: &str) -> Vec<SocketAddr> {
 #[derive(Clone)]
 pub(crate) struct Dialer {
     endpoint: Endpoint,
-    sides: Rc<RefCell<DialerSides>>,
+    configs: Rc<RefCell<DialerConfigs>>,
     sender: EventSender,
     is_stopped: Rc<Cell<bool>>,
 }
 
 impl Dialer {
-    pub(crate) fn new(endpoint: Endpoint, sides: DialerSides, sender: EventSender) -> Self {
-        Self { endpoint, sides: Rc::new(RefCell::new(sides)), sender, is_stopped: Rc::default() }
+    pub(crate) fn new(endpoint: Endpoint, configs: DialerConfigs, sender: EventSender) -> Self {
+        Self {
+            endpoint,
+            configs: Rc::new(RefCell::new(configs)),
+            sender,
+            is_stopped: Rc::default(),
+        }
     }
 
     /// Exchanges gossip on a new connection until it ends. Returns whether the hellos succeeded.
@@ -297,24 +316,21 @@ impl Dialer {
         (was_up, end)
     }
 
-    fn peer_side(&self) -> ClientConfig {
-        self.sides.borrow().peer.clone()
+    fn peer_config(&self) -> ClientConfig {
+        self.configs.borrow().peer.clone()
     }
 
     async fn connect(
         &self,
-        side: ClientConfig,
+        config: ClientConfig,
         address: SocketAddr,
     ) -> Result<Connection, LinkEnd> {
         if self.is_stopped.get() {
             return Err(LinkEnd::Stopping);
         }
-        match timeout(
-            DIAL_WITHIN,
-            self.endpoint.connect_with(side, address, NODE_SERVER_NAME).map_err(failed)?,
-        )
-        .await
-        {
+        let connecting =
+            self.endpoint.connect_with(config, address, NODE_SERVER_NAME).map_err(failed)?;
+        match timeout(DIAL_WITHIN, connecting).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(refused(&error).unwrap_or_else(|| failed(error))),
             Err(_) => Err(failed("no response")),
@@ -322,7 +338,7 @@ impl Dialer {
     }
 
     async fn dial(&self, address: SocketAddr, purpose: DialPurpose) -> LinkEnd {
-        match self.connect(self.peer_side(), address).await {
+        match self.connect(self.peer_config(), address).await {
             Ok(connection) => self.call(connection, purpose).await,
             Err(end) => end,
         }
@@ -338,7 +354,7 @@ impl Dialer {
         // The other end checks this node's certificate after this end has accepted the other's. Its
         // verdict is the reason for which it closes the connection.
         let end = connection.close_reason().as_ref().and_then(refused).unwrap_or(end);
-        if matches!(end, LinkEnd::Dismissed(RequestError::DuplicateNode { .. })) {
+        if matches!(end, LinkEnd::RefusedByPeer(RequestError::DuplicateNode { .. })) {
             // The send fails only if the node is stopping, which needs no handling.
             let _ = self.sender.send(Event::Input(Input::DuplicateNode)).await;
         }
@@ -358,15 +374,15 @@ fn refused(error: &ConnectionError) -> Option<LinkEnd> {
 
 /// Logs errors that do not end by themselves, each once.
 #[derive(Default)]
-struct Complaint {
-    said: Option<String>,
+struct ErrorLog {
+    last_logged: Option<String>,
 }
 
-impl Complaint {
+impl ErrorLog {
     fn note(&mut self, address: &str, end: &LinkEnd) {
         let is_lasting = match end {
             LinkEnd::Untrusted(_) => true,
-            LinkEnd::Refused(error) | LinkEnd::Dismissed(error) => {
+            LinkEnd::Refused(error) | LinkEnd::RefusedByPeer(error) => {
                 matches!(
                     error,
                     RequestError::Incompatible { .. } | RequestError::DuplicateNode { .. }
@@ -374,27 +390,27 @@ impl Complaint {
             }
             LinkEnd::Closed
             | LinkEnd::Failed(_)
-            | LinkEnd::GoodbyeSaid
+            | LinkEnd::GoodbyeSent
             | LinkEnd::Dropped
             | LinkEnd::SlowReader { .. }
             | LinkEnd::StalledReader { .. }
             | LinkEnd::Stopping => false,
         };
         let reason = is_lasting.then(|| end.to_string());
-        if reason.is_some() && self.said != reason {
+        if reason.is_some() && self.last_logged != reason {
             warn!(address, reason, "cannot use the node at this address");
-            self.said = reason;
+            self.last_logged = reason;
         }
     }
 }
 
-/// Delays between attempts. They grow and are random.
-struct Waits {
+/// Exponential backoff with jitter, for the delays between attempts.
+struct Backoff {
     next: Duration,
     rng: ChaCha8Rng,
 }
 
-impl Waits {
+impl Backoff {
     fn reset(&mut self) {
         self.next = WAIT_MIN;
     }
@@ -418,7 +434,7 @@ pub(crate) const DIAL_WITHIN: Duration = Duration::from_secs(3);
 /// The head start of each of a node's addresses over the next one: the minimum of RFC 8305 §8.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
 /// Delay after all addresses of a seed have responded. Its name may have more addresses by then.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(30);
+const SEARCH_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {
@@ -426,12 +442,12 @@ mod tests {
 
     #[test]
     fn waits_grow_to_their_limit_and_stay_jittered() {
-        let mut waits = Waits { next: WAIT_MIN, rng: ChaCha8Rng::from_seed([7; 32]) };
-        let drawn: Vec<Duration> = (0..12).map(|_| waits.next()).collect();
+        let mut backoff = Backoff { next: WAIT_MIN, rng: ChaCha8Rng::from_seed([7; 32]) };
+        let drawn: Vec<Duration> = (0..12).map(|_| backoff.next()).collect();
         assert!(drawn[0] >= WAIT_MIN / 2 && drawn[0] <= WAIT_MIN);
         assert!(drawn[8..].iter().all(|wait| *wait >= WAIT_MAX / 2 && *wait <= WAIT_MAX));
         assert!(drawn[9] != drawn[10]);
-        waits.reset();
-        assert!(waits.next() <= WAIT_MIN);
+        backoff.reset();
+        assert!(backoff.next() <= WAIT_MIN);
     }
 }

@@ -367,7 +367,7 @@ impl Cluster {
                 Some(reason) if Instant::now() >= until => {
                     return Err(ClusterError::NotSettled { reason });
                 }
-                Some(_) => sleep(LOOK_EVERY).await,
+                Some(_) => sleep(POLL_EVERY).await,
             }
         }
     }
@@ -505,7 +505,7 @@ const fn with_collections(kind: KeyspaceKind) -> KeyspaceSpec {
 /// How long `settled` waits: far longer than any healthy start, link or detection of a loss takes.
 const SETTLED_WITHIN: Duration = Duration::from_secs(30);
 /// Interval between two checks of `settled`.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_EVERY: Duration = Duration::from_millis(5);
 
 /// Returns limits with small files, which are created quickly: a test cluster holds little data.
 fn small_disk() -> DiskLimits {

@@ -42,7 +42,7 @@ use shoal_protocol::id::NodeId;
 use self::short_chains::ShortChains;
 use self::web_certificate::WebCertificates;
 use crate::auth::secret::{ClusterSecret, ClusterSecrets};
-pub(crate) use files::wrong;
+pub(crate) use files::file_error;
 pub use files::{CertificateFiles, pins};
 
 /// The role that a certificate proves.
@@ -289,7 +289,7 @@ impl PeerIdentity {
     }
 
     /// Whether this is the certificate of any node of this cluster.
-    pub(crate) fn is_nodes(&self) -> bool {
+    pub(crate) fn belongs_to_a_node(&self) -> bool {
         self.has_name(NODE_SERVER_NAME.to_owned())
     }
 
@@ -465,7 +465,9 @@ mod tests {
     fn a_certificate_identifies_one_node_only() {
         let issued = ca(1).issue(Role::Node(NodeId(7))).unwrap();
         assert_eq!(bundle(&issued).check_node(NodeId(7)), Ok(()));
-        assert!(bundle(&issued).is_nodes() && bundle(&issued).check_node(NodeId(8)).is_err());
+        assert!(
+            bundle(&issued).belongs_to_a_node() && bundle(&issued).check_node(NodeId(8)).is_err()
+        );
     }
 
     #[test]
@@ -505,7 +507,7 @@ mod tests {
     fn a_client_certificate_or_none_does_not_identify_a_node() {
         let issued = ca(1).issue(Role::Client).unwrap();
         for other in [bundle(&issued), PeerIdentity(None)] {
-            assert!(!other.is_nodes() && other.check_node(NodeId(7)).is_err());
+            assert!(!other.belongs_to_a_node() && other.check_node(NodeId(7)).is_err());
         }
     }
 

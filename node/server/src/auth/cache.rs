@@ -2,8 +2,8 @@
 //! principals of verified tokens, and keyspaces by name.
 //!
 //! Shape: the whole node has one cache, because a proxy sends the requests of any user on any
-//! connection. HTTP tasks read it. The event loop fills it, and empties it when
-//! the metadata has changed.
+//! connection. HTTP tasks read it. The event loop fills it, and empties it when the metadata has
+//! changed.
 //! Source: docs/decisions/0082.
 //! Invariants: only successes are kept. The event loop still checks each request for expiry and
 //! revocation.
@@ -49,26 +49,28 @@ impl MetadataCache {
 
     /// Marks credentials as verified, if the same ones were verified before and have not expired.
     pub(crate) fn recall(&self, credentials: &PresentedCredentials, now: WallTime) {
-        let key = TokenKey::of(&credentials.shown);
+        let key = TokenKey::of(&credentials.presented);
         if let Some(principal) = self.read().principals.get(&key)
             && principal.expires_at.is_none_or(|end| now < end)
         {
-            let _ = credentials.shown.verdict.set(Ok(Arc::clone(principal)));
+            let _ = credentials.presented.verdict.set(Ok(Arc::clone(principal)));
         }
     }
 
     /// Keeps the principal of an HTTP request that was verified just now. A full cache starts
     /// again.
     pub(crate) fn keep_principal(&self, credentials: &PresentedCredentials) {
-        let shown = &*credentials.shown;
-        let (Some(_), Some(Ok(principal))) = (&shown.permit, shown.verdict.get()) else { return };
+        let presented = &*credentials.presented;
+        let (Some(_), Some(Ok(principal))) = (&presented.permit, presented.verdict.get()) else {
+            return;
+        };
         // Hash tables can be half empty. The description of a user is shorter than its token.
         let bytes = 2 * size_of::<(TokenKey, Principal)>()
             + principal.name.len()
             + principal.rights.bytes_count()
-            + shown.token.as_ref().map_or(0, String::len);
+            + presented.token.as_ref().map_or(0, String::len);
 
-        let key = TokenKey::of(shown);
+        let key = TokenKey::of(presented);
         let mut entries = self.write();
         if entries.principals_bytes + bytes > PRINCIPALS_BYTES_MAX {
             (entries.principals, entries.principals_bytes) = Default::default();
@@ -100,16 +102,17 @@ impl MetadataCache {
 }
 
 impl TokenKey {
-    fn of(shown: &PresentedToken) -> Self {
+    fn of(presented: &PresentedToken) -> Self {
         Self {
-            hash: shown.token.as_deref().map(token_hash),
-            is_private: shown.is_private,
-            address: shown.address,
+            hash: presented.token.as_deref().map(token_hash),
+            is_private: presented.is_private,
+            address: presented.address,
         }
     }
 }
 
-/// Most memory for principals. Guess: the tokens of ten thousand users.
+/// Most memory for principals. Guess: the tokens of ten thousand users. With less, the cache starts
+/// again more often, and each token is then verified again.
 const PRINCIPALS_BYTES_MAX: usize = 8 << 20;
 
 #[cfg(test)]
@@ -129,7 +132,7 @@ mod tests {
         let credentials = presented(token, 1, true);
         let principal =
             Principal { name: token.to_owned(), expires_at: Some(END), ..Principal::operator() };
-        credentials.shown.verdict.set(Ok(Arc::new(principal))).unwrap();
+        credentials.presented.verdict.set(Ok(Arc::new(principal))).unwrap();
         cache.keep_principal(&credentials);
     }
 

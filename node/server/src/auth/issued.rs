@@ -71,6 +71,9 @@ impl<'a> IssuerLookup<'a> {
 
         // The issuer may have a new key, also under the `kid` of an old one.
         self.to_fetch = self.keys.can_fetch_sooner(url).then(|| url.clone());
+
+        // If this node may not have fetched the right key yet, the error is `not_serving`, and the
+        // client tries again. A page would take `unauthenticated` as the end of its login.
         let missing = self.keys.missing_key(url, token.claims.issued_at(), now);
         let Some(failure) = failure else { return Err(missing) };
         let RequestError::NotServing { reason } = missing else { return Err(refused(failure)) };
@@ -83,11 +86,14 @@ impl<'a> IssuerLookup<'a> {
 /// the refusal.
 pub(super) fn keys_of<'a>(token: &Jwt<'_>, keys: &'a [IssuerKey]) -> Vec<&'a PublicKey> {
     let kid = &token.header.kid;
-    let others = keys.iter().filter(|one| one.kid.is_none() != kid.is_none());
-    let named = keys.iter().filter(|one| one.kid == *kid).chain(others).map(|one| &one.key);
+    let with_same_kid = keys.iter().filter(|key| key.kid == *kid);
+    // If either the token or the key has no `kid`, the two can still belong together.
+    let not_comparable = keys.iter().filter(|key| key.kid.is_none() != kid.is_none());
+    let candidates = with_same_kid.chain(not_comparable).map(|key| &key.key);
+
     let fitting: Vec<_> =
-        named.clone().filter(|key| token.fits(key)).take(TRIED_KEYS_MAX).collect();
-    if fitting.is_empty() { named.take(1).collect() } else { fitting }
+        candidates.clone().filter(|key| token.fits(key)).take(TRIED_KEYS_MAX).collect();
+    if fitting.is_empty() { candidates.take(1).collect() } else { fitting }
 }
 
 /// Most verifications that one token costs. Providers publish two or three keys during a rotation.

@@ -172,7 +172,9 @@ pub(crate) fn cause(error: impl Error) -> String {
 
 /// Longest time for both requests of a fetch.
 const FETCH_WITHIN: Duration = Duration::from_secs(5);
-/// Guess: ten times a large key set with its certificates.
+/// Largest response of a provider. Guess: ten times a large key set with its certificates. With a
+/// smaller limit, the users of such a provider could not log in; a larger one lets it use more
+/// memory.
 const BODY_BYTES_MAX: usize = 256 << 10;
 /// The event loop searches an issuer's keys for each new token.
 const KEYS_COUNT_MAX: usize = 128;

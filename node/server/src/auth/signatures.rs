@@ -61,15 +61,16 @@ impl SignatureChecker {
 
     /// Checks the signature of a token, if it has one and was not recognized before.
     pub(crate) fn check(&self, credentials: &PresentedCredentials) {
-        let shown = &*credentials.shown;
-        let Some(token) = shown.token.as_ref().filter(|token| !token.starts_with(TOKEN_PREFIX))
+        let presented = &*credentials.presented;
+        let Some(token) = presented.token.as_ref().filter(|token| !token.starts_with(TOKEN_PREFIX))
         else {
             return;
         };
         if credentials.principal().is_some() {
             return;
         }
-        // Forged tokens never come from the cache.
+        // Charge the connection for the check. Forged tokens are never cached, so each causes this
+        // work.
         time_shares::spend(VERIFICATION);
 
         // The main thread refuses such tokens, with the reason.
@@ -87,7 +88,7 @@ impl SignatureChecker {
                 break;
             }
         }
-        let _ = shown.signatures.set(checked);
+        let _ = presented.signatures.set(checked);
     }
 }
 
@@ -104,5 +105,7 @@ impl PublicKeys {
     }
 }
 
-/// The time that is charged for reading a token and verifying its signature. Guess.
+/// The time that a connection is charged for reading a token and verifying its signature. Guess. If
+/// it is too low, forged tokens get more than their share of the thread; if too high, new clients
+/// wait longer on a busy one.
 const VERIFICATION: Duration = Duration::from_micros(200);

@@ -51,6 +51,9 @@ impl ServerLimits {
     #[must_use]
     pub fn for_machine(memory_bytes: Option<u64>, disk_bytes: Option<u64>) -> Self {
         let mut limits = memory_bytes.map_or_else(Self::default, Self::for_memory);
+
+        // The WAL may be as large as the memory for objects. It takes at most 1/16 of the disk,
+        // unless that is less than four of its files.
         let fitting =
             disk_bytes.and_then(|bytes| usize::try_from(bytes / 16).ok()).unwrap_or(usize::MAX);
         let storage = &mut limits.node.storage;
@@ -77,6 +80,7 @@ impl ServerLimits {
     }
 
     fn for_memory(bytes: u64) -> Self {
+        // Returns 1/`of` of the memory, but at most `most`, and at least 1 MiB.
         let part = |most: usize, of: u64| {
             most.min(usize::try_from(bytes / of).unwrap_or(usize::MAX)).max(1 << 20)
         };
@@ -96,7 +100,8 @@ impl ServerLimits {
 impl Default for LinkLimits {
     /// Guesses. A client that sends without waiting has a few hundred open requests, and the
     /// largest responses (64 MiB between nodes) must fit. A reader that takes nothing for half a
-    /// minute has stopped.
+    /// minute has stopped. Larger limits let one connection take more memory; smaller ones refuse
+    /// or disconnect busy clients.
     fn default() -> Self {
         Self {
             in_flight_count_max: 4_096,
@@ -118,7 +123,8 @@ pub struct LoadLimits {
 
 impl Default for LoadLimits {
     /// Guesses. The bytes equal those for clients, so that a node with many clients still responds
-    /// to requests that other nodes coordinate.
+    /// to requests that other nodes coordinate. Larger limits need more memory and file descriptors
+    /// at a peak; smaller ones refuse work sooner.
     fn default() -> Self {
         Self { replica_request_bytes_max: 256 << 20, connections_max: 10_000 }
     }
@@ -140,7 +146,9 @@ pub struct DiskLimits {
 
 impl Default for DiskLimits {
     /// Guesses. A WAL file contains some hundred thousand small writes, and the reserve is enough
-    /// to finish a flush and a repair.
+    /// to finish a flush and a repair. A larger cache saves reads and costs memory. Larger WAL
+    /// files are created less often, and freed later. A larger reserve leaves less of the disk for
+    /// data.
     fn default() -> Self {
         Self {
             page_cache_bytes: 64 << 20,
@@ -274,8 +282,8 @@ limits! {
 /// memtables of 1 GiB, and bounds the replay at a start.
 const GROWN_BYTES_MAX: usize = 2 << 30;
 /// Memory of the machine for each connection that is allowed, in bytes. The limit holds for each of
-/// three kinds, and the buffers of a WebSocket alone can take a quarter of this. They count in no
-/// share.
+/// three kinds, and the buffers of a WebSocket alone can take a quarter of this. Admission control
+/// does not count these buffers.
 const MEMORY_PER_CONNECTION: u64 = 2 << 20;
 /// A day in ms: the largest `link_stalled_ms_max`, and a seventh of the largest
 /// `anti_entropy_period_ms`.

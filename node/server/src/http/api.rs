@@ -54,7 +54,7 @@ use shoal_protocol::transaction::TRANSACTION_BYTES_MAX;
 
 use super::caller::HttpCaller;
 use super::problem::Problem;
-use super::routes::Site;
+use super::routes::RouteState;
 use super::upload::{self, Upload};
 use crate::connection::load::is_large;
 pub use actions::{JsonAction, JsonTransaction};
@@ -64,11 +64,11 @@ use context::SeenContext;
 pub(super) use me::RecentProfiles;
 use parameters::{DeleteParameters, ReadParameters, Representation, WriteParameters};
 use sessions::WriteNumber;
-use target::{AddressedObject, FoundRecord, MadeWrite, SentWrite};
+use target::{AddressedObject, FoundRecord, SentWrite, WriteOutcome};
 
 /// Returns all routes of the API. Each handler must take an `HttpCaller`, which fails if
 /// `take_body` has failed.
-pub(super) fn routes() -> Router<Arc<Site>> {
+pub(super) fn routes() -> Router<Arc<RouteState>> {
     table()
         .into_iter()
         .fold(Router::new(), |routes, (_, path, response)| routes.route(path, response))
@@ -110,6 +110,7 @@ pub(super) async fn take_body(
         return Ok(Bytes::new());
     }
 
+    // Authenticate before a large body is read, so that strangers cannot fill the memory.
     let is_small =
         body.size_hint().upper().is_some_and(|bytes| bytes <= UNAUTHENTICATED_BODY_BYTES_MAX);
     let account = if is_small { None } else { Some(caller.authorize(None).await?) };
@@ -127,6 +128,8 @@ pub(super) async fn take_body(
 
     // At most `max` bytes of the body are read.
     let bytes = body.size_hint().upper().map_or(max, |bytes| bytes.min(max)) as u32;
+
+    // The memory for a large body is reserved in the caller's share, and held until the response.
     let body = match account.filter(|_| is_large(bytes)) {
         Some(account) => {
             let (body, reservation) =
@@ -143,7 +146,7 @@ pub(super) async fn take_body(
 }
 
 /// Lists all routes: method, path and handler.
-fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
+fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<RouteState>>)> {
     vec![
         ("get", "/v1/data/{*address}", get(read)),
         ("put", "/v1/data/{*address}", put(write)),
@@ -200,6 +203,7 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
     ]
 }
 
+/// Reads a key, or lists a collection if the path ends with `/`.
 async fn read(caller: HttpCaller, request: Request) -> Result<Response, Problem> {
     let Parts { uri, headers, .. } = request.into_parts().0;
     if is_collection(&uri) {
@@ -239,27 +243,22 @@ async fn write(
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<MadeWrite, Problem> {
+) -> Result<WriteOutcome, Problem> {
     let writing: WriteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, &path(&uri)).await?;
     let operation = Operation::Replace { value: value::read(&caller, &headers, body).await? };
     let sent = sent_write(&target, &headers, RequestedChange::Operation(operation))?;
     if writing.r#as == Representation::Record {
-        sent.seen.is_said(target.info.spec.kind)?;
+        sent.seen.check_given(target.info.spec.kind)?;
     }
     target.write(&caller, &writing, sent).await
 }
 
-async fn remove(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<MadeWrite, Problem> {
+async fn remove(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<WriteOutcome, Problem> {
     let deleting: DeleteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, &path(&uri)).await?;
-    target
-        .write(
-            &caller,
-            &deleting.into(),
-            sent_write(&target, &headers, RequestedChange::Operation(Operation::Delete))?,
-        )
-        .await
+    let sent = sent_write(&target, &headers, RequestedChange::Operation(Operation::Delete))?;
+    target.write(&caller, &deleting.into(), sent).await
 }
 
 /// Performs the operation that the body describes in JSON (`operation`), for any data type.
@@ -268,7 +267,7 @@ async fn operate(
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<MadeWrite, Problem> {
+) -> Result<WriteOutcome, Problem> {
     let writing: WriteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, &path(&uri)).await?;
     let bytes_count = body.len();
@@ -277,15 +276,12 @@ async fn operate(
             operation::members(&body).map_err(|error| format!("invalid operation: {error}"))?;
         let context = operation::take::<String>(&mut members, "context")?;
         let terms = Terms::take(&mut members)?;
-        Ok::<_, String>((
-            context,
-            terms,
-            members.remove("lifetime"),
-            RequestedChange::read(members)?,
-        ))
+        let lifetime = members.remove("lifetime");
+        let change = RequestedChange::read(members)?;
+        Ok::<_, String>((context, terms, lifetime, change))
     };
     let (context, terms, lifetime, change) =
-        caller.beside(bytes_count, parse).await?.map_err(Problem::request)?;
+        caller.compute(bytes_count, parse).await?.map_err(Problem::request)?;
 
     let mut sent = sent_write(&target, &headers, change)?;
     sent.terms = sent.terms.and(terms)?;
@@ -330,8 +326,8 @@ fn path(uri: &Uri) -> Cow<'_, str> {
         .find_map(|root| path.strip_prefix(root))
         .unwrap_or_default();
     let whole = path.strip_suffix('/').unwrap_or(path);
-    let decoded =
-        (!whole.contains('/')).then(|| String::from_utf8(decode_part(path)).ok()).flatten();
+    let has_parts = whole.contains('/');
+    let decoded = if has_parts { None } else { String::from_utf8(decode_part(path)).ok() };
 
     // The path as it was sent decides whether a collection is meant.
     let decoded = decoded.filter(|decoded| decoded.ends_with('/') == path.ends_with('/'));

@@ -1,8 +1,8 @@
-//! Runs long work, such as writing a large object as JSON, on another thread. On the node's own
-//! thread, that work would delay every other request.
+//! Runs work that can take long, such as writing a large object as JSON. Large jobs go to another
+//! thread, because they would delay every other connection of this one.
 //!
-//! Short work stays on the node's thread, but clients are served round robin at it, too: one change
-//! can wake thousands of event streams of one client.
+//! Small jobs stay on the connection's thread, but clients take turns at them, too: one change can
+//! wake thousands of event streams of one client.
 //! Invariant: work keeps its slot until it ends, even if its client has disconnected.
 
 use super::caller::HttpCaller;
@@ -11,7 +11,7 @@ use super::problem::Problem;
 impl HttpCaller {
     /// Performs `work`. If it processes many `bytes`, it runs on another thread, when the caller
     /// gets a slot.
-    pub(super) async fn beside<T: Send + 'static>(
+    pub(super) async fn compute<T: Send + 'static>(
         &self,
         bytes: usize,
         work: impl FnOnce() -> T + Send + 'static,

@@ -28,7 +28,7 @@ use tokio::sync::oneshot;
 use super::commands::RouteCommand;
 use super::memory::RequestMemory;
 use super::problem::Problem;
-use super::routes::{HttpConnection, Site};
+use super::routes::{HttpConnection, RouteState};
 use crate::auth::PresentedCredentials;
 use crate::limits::connection_limit::ClientKey;
 use crate::telemetry::tracer::RequestName;
@@ -36,7 +36,7 @@ use crate::telemetry::tracer::RequestName;
 /// The caller of an HTTP request.
 #[derive(Clone)]
 pub(super) struct HttpCaller {
-    pub(super) site: Arc<Site>,
+    pub(super) site: Arc<RouteState>,
     credentials: PresentedCredentials,
     name: RequestName,
     /// The memory that the response takes of the caller's share.
@@ -45,7 +45,7 @@ pub(super) struct HttpCaller {
 
 impl HttpCaller {
     pub(super) fn new(
-        site: &Arc<Site>,
+        site: &Arc<RouteState>,
         link: &HttpConnection,
         headers: &HeaderMap,
         name: RequestName,
@@ -148,12 +148,17 @@ impl HttpCaller {
         request: ClientRequest,
     ) -> Result<Result<ClientResponse, RequestError>, Problem> {
         let (reply_to, receiver) = oneshot::channel();
+
+        // The node reserves no memory for a *report*, a response that describes the cluster. It is
+        // counted below.
         let is_report = matches!(
             request,
             ClientRequest::Cluster(_)
                 | ClientRequest::Access(AccessRequest::Caller | AccessRequest::Policy)
                 | ClientRequest::Keyspace(KeyspaceRequest::List | KeyspaceRequest::Indexes { .. })
         ) && !may_write(&request);
+
+        // If the node stops before it responds, a write may or may not have been made.
         let no_response = if may_write(&request) {
             || RequestError::Unknown { acked: 0, needed: 1 }.into()
         } else {
@@ -173,8 +178,8 @@ impl HttpCaller {
         if is_report && result.is_ok() {
             self.held.add_report(&self.authorize(None).await?);
         }
-        // HTTP has 401 for what a token might allow. Besides, the refused read may be the first
-        // step of a write.
+        // An anonymous caller gets 401 in place of 403, because a token might allow the request.
+        // The 403 could also mislead: it may name a read that was only the first step of a write.
         if matches!(result, Err(RequestError::Forbidden { .. }))
             && self.credentials.principal().is_some_and(|principal| principal.rights.is_anonymous())
         {
@@ -202,15 +207,15 @@ impl HttpCaller {
     }
 }
 
-impl FromRequestParts<Arc<Site>> for HttpCaller {
+impl FromRequestParts<Arc<RouteState>> for HttpCaller {
     type Rejection = Problem;
 
     /// Takes the caller from the middleware, or the reason for which that has refused the request.
-    async fn from_request_parts(parts: &mut Parts, _: &Arc<Site>) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, _: &Arc<RouteState>) -> Result<Self, Problem> {
         parts
             .extensions
             .remove::<Result<Self, Problem>>()
-            .unwrap_or_else(|| Err(Problem::senseless()))
+            .unwrap_or_else(|| Err(Problem::unexpected_response()))
     }
 }
 

@@ -10,9 +10,9 @@ use axum::response::{IntoResponse, Redirect};
 use axum::routing::get;
 
 use super::files::content_type;
-use super::routes::Site;
+use super::routes::RouteState;
 
-pub(super) fn routes() -> Router<Arc<Site>> {
+pub(super) fn routes() -> Router<Arc<RouteState>> {
     let routes = Router::new()
         .route("/", get(async || Redirect::temporary("/console/")))
         .route("/favicon.ico", get(async || Redirect::permanent("/console/icon.svg")))

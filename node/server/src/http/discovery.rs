@@ -52,6 +52,8 @@ impl DiscoveryDocument {
 
         let nodes = own.into_iter().chain(others).map(|member| {
             let is_own = member.endpoint.node == status.node;
+
+            // For this node, the address that the page has just used comes first.
             let requested_at = request.authority.filter(|_| is_own);
             let others = member
                 .endpoint
@@ -60,6 +62,8 @@ impl DiscoveryDocument {
                 .map(String::as_str)
                 .filter(|address| requested_at != Some(*address));
             let addresses: Vec<&str> = requested_at.into_iter().chain(others).collect();
+
+            // If that is a proxy's address, it does not take WebTransport.
             let direct = if request.is_proxied && requested_at.is_some() {
                 &addresses[1..]
             } else {

@@ -87,6 +87,7 @@ impl Files {
     fn overlaid(mut self, mut added: BTreeMap<String, File>) -> Self {
         // A name sorts before those of its copies.
         while let Some((name, file)) = added.pop_first() {
+            // If a file was edited after it was compressed, its copies are not used.
             let gzip = added.get(&format!("{name}.gz"));
             let is_stale =
                 gzip.is_some_and(|gzip| gunzip(&gzip.bytes).as_ref() != Some(&file.bytes));

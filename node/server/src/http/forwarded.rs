@@ -33,7 +33,8 @@ fn address(entry: &[u8]) -> Option<IpAddr> {
 }
 
 const HEADER: &str = "x-forwarded-for";
-/// Most entries that are read. Guess: more than any chain of proxies has.
+/// Most entries that are read. Guess: more than any chain of proxies has. With too few, all clients
+/// would count as one proxy; more only lets a long header cost more time.
 const PROXIES_COUNT_MAX: usize = 8;
 
 #[cfg(test)]

@@ -15,13 +15,13 @@ use shoal_protocol::client::Status;
 use super::caller::HttpCaller;
 use super::metrics::NodeCollector;
 use super::problem::Problem;
-use super::routes::{HttpConnection, Site};
+use super::routes::{HttpConnection, RouteState};
 
 /// Returns 200 while the node is ready (docs/design/membership.md#readiness) and is not cut off,
 /// otherwise 503 and the reason. `?exclude=peers` leaves out the second condition, because such a
 /// node still serves requests that need one replica.
 pub(super) async fn ready(
-    State(site): State<Arc<Site>>,
+    State(site): State<Arc<RouteState>>,
     Extension(link): Extension<HttpConnection>,
     uri: Uri,
 ) -> Response {
@@ -71,7 +71,7 @@ pub(super) async fn metrics(caller: HttpCaller) -> Result<Response, Problem> {
 
     // Collectors ask the filesystem, for which the event loop must not wait.
     let measured = Arc::clone(&site.measured);
-    let encoding = caller.beside(usize::MAX, move || {
+    let encoding = caller.compute(usize::MAX, move || {
         let mut text = String::new();
         encode_registry(&mut text, &measured)?;
         encode_registry(&mut text, &counted)?;

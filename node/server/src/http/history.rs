@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::caller::HttpCaller;
 use super::problem::Problem;
-use super::routes::Site;
+use super::routes::RouteState;
 use crate::limits::connection_limit::ClientKey;
 use crate::os::disk;
 use crate::telemetry::warnings::WarningLog;
@@ -61,7 +61,7 @@ pub(super) async fn show(caller: HttpCaller) -> Result<Json<Value>, Problem> {
 }
 
 /// Takes samples until the node ends, and logs the changes of its warnings.
-pub(super) async fn record(site: Arc<Site>, data_dir: PathBuf) {
+pub(super) async fn record(site: Arc<RouteState>, data_dir: PathBuf) {
     let mut reads = Times::default();
     let mut writes = Times::default();
     let mut since = Instant::now();
@@ -104,6 +104,8 @@ impl Traffic {
     /// Sums up a histogram. Durations beyond the last bound count as that bound.
     fn of(buckets: &[(Option<Duration>, u64)], elapsed: Duration) -> Self {
         let count: u64 = buckets.iter().map(|(_, count)| count).sum();
+
+        // Returns the bound of the bucket in which the percentile lies.
         let within_ms = |percent: u64| {
             let mut so_far = 0;
             let mut last = None;

@@ -21,7 +21,8 @@ impl RequestMemory {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(taken);
     }
 
-    /// Makes the response count although it is a report, for which the node reserves nothing.
+    /// Makes a report count, such as the status. The node reserves memory only for responses with
+    /// data, so this adds an empty reservation, which `keep` then grows.
     pub(super) fn add_report(&self, account: &Account) {
         let mut reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if reservations.is_empty() {
@@ -73,13 +74,13 @@ impl RequestMemory {
         if !reservation.overdraw_to(text.len()) {
             return Err(no_capacity(reservation.account()));
         }
-        Ok(Kept::bytes(text, reservation))
+        Ok(ReservedText::bytes(text, reservation))
     }
 
     /// Does the same even if there is no capacity, because `text` reports writes that were made.
     pub(super) fn force_keep(&self, text: Bytes) -> Bytes {
         match self.take_all() {
-            Some(reservation) => Kept::bytes(text, reservation),
+            Some(reservation) => ReservedText::bytes(text, reservation),
             None => text,
         }
     }
@@ -95,12 +96,12 @@ impl RequestMemory {
     }
 }
 
-struct Kept {
+struct ReservedText {
     text: Bytes,
     _reservation: Reservation,
 }
 
-impl Kept {
+impl ReservedText {
     /// Returns `text`, which holds its length of the reservation until its last part is dropped.
     fn bytes(text: Bytes, mut reservation: Reservation) -> Bytes {
         reservation.set(text.len());
@@ -108,7 +109,7 @@ impl Kept {
     }
 }
 
-impl AsRef<[u8]> for Kept {
+impl AsRef<[u8]> for ReservedText {
     fn as_ref(&self) -> &[u8] {
         &self.text
     }

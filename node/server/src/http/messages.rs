@@ -4,8 +4,8 @@
 //! can begin and end anywhere in the messages, so the code that serves native clients serves
 //! WebSockets, too. Text messages are an error.
 //! Invariants: at most one message waits to be read, and one to be written. The stream fails if
-//! nothing arrives for two beats, not even the response to a ping. No message is larger than
-//! `MESSAGE_BYTES_MAX`.
+//! nothing arrives for two ping intervals, not even the response to a ping. No message is larger
+//! than `MESSAGE_BYTES_MAX`.
 
 use std::io;
 use std::pin::Pin;
@@ -24,10 +24,10 @@ pub(super) struct Messages {
     socket: WebSocket,
     /// The unread rest of the last message.
     rest: Bytes,
-    beat: Interval,
-    /// Whether a message has arrived since the last beat.
-    is_heard: bool,
-    is_beat_due: bool,
+    ping_timer: Interval,
+    /// Whether a message has arrived since the last tick of the timer.
+    has_received: bool,
+    is_tick_due: bool,
     ping: PingStage,
 }
 
@@ -40,14 +40,14 @@ enum PingStage {
 
 impl Messages {
     pub(super) fn new(socket: WebSocket) -> Self {
-        let mut beat = interval_at(Instant::now() + BEAT, BEAT);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ping_timer = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
+        ping_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             socket,
             rest: Bytes::new(),
-            beat,
-            is_heard: true,
-            is_beat_due: false,
+            ping_timer,
+            has_received: true,
+            is_tick_due: false,
             ping: PingStage::Sent,
         }
     }
@@ -59,7 +59,7 @@ impl Messages {
             // between them.
             ready!(poll_step());
             let message = ready!(Pin::new(&mut self.socket).poll_next(cx));
-            self.is_heard = true;
+            self.has_received = true;
             match message.transpose().map_err(io::Error::other)? {
                 Some(Message::Binary(bytes)) => return Poll::Ready(Ok(Some(bytes))),
                 // After a close message, the stream ends once the response to it was sent.
@@ -75,20 +75,22 @@ impl Messages {
         }
     }
 
-    /// Sends a ping at every beat, and fails if nothing has arrived since the beat before.
-    fn poll_beat(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+    /// Sends a ping at every tick of the timer, and fails if nothing has arrived since the tick
+    /// before.
+    fn poll_keep_alive(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         loop {
             let _ = self.poll_ping(cx);
-            if !self.is_beat_due {
-                ready!(self.beat.poll_tick(cx));
-                self.is_beat_due = true;
+            if !self.is_tick_due {
+                ready!(self.ping_timer.poll_tick(cx));
+                self.is_tick_due = true;
             }
 
-            // A connection that waits for its turn has not been read, and may not be silent.
+            // A connection that waits for its share of the thread has not been read. It must not
+            // count as silent because of that.
             ready!(poll_step());
-            self.is_beat_due = false;
-            self.beat.reset();
-            if !std::mem::take(&mut self.is_heard) {
+            self.is_tick_due = false;
+            self.ping_timer.reset();
+            if !std::mem::take(&mut self.has_received) {
                 return Poll::Ready(io::ErrorKind::TimedOut.into());
             }
             self.ping = PingStage::Due;
@@ -105,10 +107,10 @@ impl Messages {
         }
         if self.ping == PingStage::Buffered {
             ready!(Pin::new(&mut self.socket).poll_flush(cx))?;
-            // The client has a whole beat for its response, however long the ping has waited.
+            // The client has a whole interval for its response, however long the ping has waited.
             self.ping = PingStage::Sent;
-            self.is_beat_due = false;
-            self.beat.reset();
+            self.is_tick_due = false;
+            self.ping_timer.reset();
         }
         Poll::Ready(Ok(()))
     }
@@ -124,7 +126,7 @@ impl AsyncRead for Messages {
             match self.poll_message(cx)? {
                 Poll::Ready(Some(bytes)) => self.rest = bytes,
                 Poll::Ready(None) => return Poll::Ready(Ok(())),
-                Poll::Pending => return Poll::Ready(Err(ready!(self.poll_beat(cx)))),
+                Poll::Pending => return Poll::Ready(Err(ready!(self.poll_keep_alive(cx)))),
             }
         }
         let count = self.rest.len().min(buffer.remaining());
@@ -160,10 +162,10 @@ impl AsyncWrite for Messages {
     }
 }
 
-/// Largest message in either direction, in bytes. Guess. A whole message is kept in memory before
-/// any of it is read, also before the client is authenticated. And a reader counts as stalled if it
-/// does not take the next message in time.
+/// Largest message in either direction, in bytes. Guess. Smaller messages cost more headers and
+/// calls. Larger ones cost memory, because a whole message is buffered before any of it is read,
+/// also before the client is authenticated. They also make a slow reader count as stalled sooner.
 pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// Interval of pings. Proxies close a connection after a minute of silence. QUIC connections have
 /// keep-alives instead.
-const BEAT: Duration = Duration::from_secs(15);
+const PING_INTERVAL: Duration = Duration::from_secs(15);

@@ -26,19 +26,19 @@ use super::caller::HttpCaller;
 use super::files::Files;
 use super::problem::Problem;
 use super::request_id::{self, RequestIds};
-use super::routes::{HEALTH_PATHS, HttpConnection, Site, authority, routes};
+use super::routes::{HEALTH_PATHS, HttpConnection, RouteState, authority, routes};
 use super::upload::{self, Upload};
 use super::{api, forwarded};
 
 /// The routes of one thread, and the work around them.
 pub(super) struct Middleware {
-    site: Arc<Site>,
+    site: Arc<RouteState>,
     routes: TowerToHyperService<Router>,
     ids: RequestIds,
 }
 
 impl Middleware {
-    pub(super) fn new(site: Arc<Site>) -> Self {
+    pub(super) fn new(site: Arc<RouteState>) -> Self {
         Self {
             routes: TowerToHyperService::new(routes(Arc::clone(&site))),
             site,
@@ -140,7 +140,7 @@ impl Middleware {
 }
 
 /// Refuses the requests of pages that are not allowed to use this node.
-fn check_origin(site: &Site, request: &Parts) -> Result<(), Problem> {
+fn check_origin(site: &RouteState, request: &Parts) -> Result<(), Problem> {
     // Every page can load the client, which then reports the refusal. A failed import would give no
     // reason.
     if request.uri.path().strip_prefix("/shoal/").is_some_and(Files::is_built_in) {

@@ -110,7 +110,7 @@ impl Problem {
     }
 
     /// Creates the error for a response of this node that does not fit the request.
-    pub(super) fn senseless() -> Self {
+    pub(super) fn unexpected_response() -> Self {
         Self::damaged("internal error: unexpected type of response")
     }
 

@@ -41,13 +41,13 @@ pub(super) struct HttpConnection {
 
 /// The state that all routes share.
 #[derive(Clone)]
-pub(super) struct Site {
+pub(super) struct RouteState {
     pub(super) web: Web,
     pub(super) files: Arc<Files>,
     pub(super) commands: CommandSender,
-    /// Slots for long work, which runs beside the node's own thread.
+    /// Slots for long work, which runs on other threads (`HttpCaller::compute`).
     pub(super) long_work: FairSlots,
-    /// The slot for short work, which runs on the node's own thread.
+    /// The slot for short work, which runs on the connection's thread.
     pub(super) short_work: FairSlots,
     /// Counts the streams that watch a whole keyspace: each holds a clone of the inner `Arc`.
     #[expect(
@@ -66,7 +66,7 @@ pub(super) struct Site {
     pub(super) sequence_slots: Arc<shoal_client::slots::SequenceSlots>,
 }
 
-pub(super) fn routes(site: Arc<Site>) -> Router {
+pub(super) fn routes(site: Arc<RouteState>) -> Router {
     Router::new()
         .merge(api::routes())
         .merge(console::routes())
@@ -84,7 +84,7 @@ pub(super) fn routes(site: Arc<Site>) -> Router {
         .with_state(site)
 }
 
-impl Site {
+impl RouteState {
     /// Returns the node's status; `None` if the node is stopping.
     pub(super) async fn status(&self, client: ClientKey) -> Option<Status> {
         let (reply_to, receiver) = oneshot::channel();
@@ -101,7 +101,7 @@ impl Site {
 }
 
 async fn discover(
-    State(site): State<Arc<Site>>,
+    State(site): State<Arc<RouteState>>,
     Extension(link): Extension<HttpConnection>,
     headers: HeaderMap,
 ) -> Response {
@@ -121,7 +121,7 @@ async fn discover(
 }
 
 async fn upgrade(
-    State(site): State<Arc<Site>>,
+    State(site): State<Arc<RouteState>>,
     Extension(link): Extension<HttpConnection>,
     socket: WebSocketUpgrade,
 ) -> Response {
@@ -149,7 +149,7 @@ async fn upgrade(
 }
 
 async fn file(
-    State(site): State<Arc<Site>>,
+    State(site): State<Arc<RouteState>>,
     Path(path): Path<String>,
     headers: HeaderMap,
 ) -> Response {
@@ -157,12 +157,12 @@ async fn file(
 }
 
 /// Serves the demo page. Its other files are under `/shoal/`.
-async fn demo(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
+async fn demo(State(site): State<Arc<RouteState>>, headers: HeaderMap) -> Response {
     site.files.respond("demo/index.html", &headers)
 }
 
 /// Serves the demo's service worker, which can only control pages below its own path.
-async fn demo_worker(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
+async fn demo_worker(State(site): State<Arc<RouteState>>, headers: HeaderMap) -> Response {
     site.files.respond("demo/worker.js", &headers)
 }
 

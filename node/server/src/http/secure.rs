@@ -72,7 +72,8 @@ impl Secure {
             // If the client has closed the connection without sending a byte, the code for HTTP
             // handles that.
             stream.socket.peek(&mut first).await?;
-            // Below TLS and WebSockets, so that records and frames without content are steps, too.
+            // Share the thread's time at the lowest layer. A flood of empty TLS records or
+            // WebSocket frames then counts, too.
             let stream = Stepped(stream);
             if first != [HANDSHAKE_RECORD] {
                 return Ok((Box::new(stream) as Box<dyn HttpStream>, link));
@@ -147,7 +148,7 @@ impl ResolvesServerCert for ByServerName {
 }
 
 /// Returns the source of certificates for a node with this configuration. Must be called on the
-/// node's thread, where a task then watches the files.
+/// main thread, where a task then watches the files.
 ///
 /// # Errors
 /// `TlsError::File` if the configured files do not contain a certificate with its key.

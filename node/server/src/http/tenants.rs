@@ -21,9 +21,14 @@ pub(super) async fn list(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let metrics = caller.site.metrics(caller.client()).await.ok_or_else(Problem::stopping)?;
     let document = |one: &CredentialUsage| {
         let mut document = json!({
-            "credential": one.name, "limits": one.limits, "operations": used(one, Used::Operations),
-            "cpu_seconds": cpu_seconds(one), "written_bytes": used(one, Used::WrittenBytes),
-            "memory_bytes": one.memory_bytes, "watches": one.watches_count, "connections": one.connections_count,
+            "credential": one.name,
+            "limits": one.limits,
+            "operations": used(one, Used::Operations),
+            "cpu_seconds": cpu_seconds(one),
+            "written_bytes": used(one, Used::WrittenBytes),
+            "memory_bytes": one.memory_bytes,
+            "watches": one.watches_count,
+            "connections": one.connections_count,
         });
         for (name, _, _, counts) in THROTTLING {
             document[name] = counts(one).into_iter().collect();

@@ -19,7 +19,7 @@ use shoal_protocol::error::{RequestError, Resource};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use crate::connection::load::{WHOLE_WITHIN, take_large, too_slow};
+use crate::connection::load::{WHOLE_WITHIN, reserve_and_read, too_slow};
 use crate::limits::time_shares::step;
 
 /// A body of which the rest is read in the background when it is dropped.
@@ -61,8 +61,8 @@ pub(super) async fn collect(
 /// has arrived.
 ///
 /// # Errors
-/// As for `take_large`. `Overloaded` if a body of an unknown length outgrows the share: half-read
-/// ones must not wait for each other.
+/// As for `reserve_and_read`. `Overloaded` if a body of an unknown length outgrows the share:
+/// half-read ones must not wait for each other.
 pub(super) async fn collect_large(
     body: Body,
     bytes_max: usize,
@@ -74,8 +74,13 @@ pub(super) async fn collect_large(
             received.store(bytes, Relaxed);
             true
         });
-        return take_large(account, u32::try_from(bytes).unwrap_or(u32::MAX), &received, whole)
-            .await;
+        return reserve_and_read(
+            account,
+            u32::try_from(bytes).unwrap_or(u32::MAX),
+            &received,
+            whole,
+        )
+        .await;
     }
 
     let mut reservation = account.reservation();
@@ -139,7 +144,8 @@ async fn discard(mut rest: Incoming) {
 }
 
 /// Most bytes read of a refused body. After that, the connection breaks. Guess: a large picture, or
-/// a short film.
+/// a short film. With less, more clients see a broken connection in place of the error; with more,
+/// refused uploads waste more bandwidth.
 const REST_BYTES_MAX: usize = 64 << 20;
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ impl Session {
         let status = status_for(&connect, origins);
         ConnectResponse::new(status).write(&mut response).await.map_err(io::Error::other)?;
         if !status.is_success() {
-            part(connection, &mut response).await;
+            end_session(connection, &mut response).await;
             return Err(io::Error::other(format!("{} responded with {status}", connect.url)));
         }
         let (send, mut receive) = accept_stream(connection).await?;
@@ -99,7 +99,7 @@ impl Session {
                 until_ended(windows.meter(&mut self.request))
             );
             // This also ends the client's conversation, in the normal way.
-            part(connection, &mut self.response).await;
+            end_session(connection, &mut self.response).await;
             std::future::pending::<Result<Infallible, LinkEnd>>().await
         };
         let Err(end) = tokio::try_join!(client, page);
@@ -113,7 +113,7 @@ impl Session {
                 // If the browser does not read, there may be no capacity for this message.
                 let _ = timeout(GOODBYE_WITHIN, send_capsule(&mut self.response, &capsule)).await;
             }
-            LinkEnd::GoodbyeSaid => {
+            LinkEnd::GoodbyeSent => {
                 // The other end closes the connection after it has read the goodbye. Ending the
                 // session now could overtake the goodbye.
                 let _ = timeout(GOODBYE_WITHIN, connection.closed()).await;
@@ -121,13 +121,13 @@ impl Session {
             LinkEnd::Closed
             | LinkEnd::Failed(_)
             | LinkEnd::Refused(_)
-            | LinkEnd::Dismissed(_)
+            | LinkEnd::RefusedByPeer(_)
             | LinkEnd::Dropped
             | LinkEnd::Untrusted(_)
             | LinkEnd::Stopping => {}
         }
 
-        part(connection, &mut self.response).await;
+        end_session(connection, &mut self.response).await;
         end
     }
 }
@@ -178,7 +178,7 @@ fn status_for(connect: &ConnectRequest, origins: &Origins) -> StatusCode {
 /// only watches is silent for long.
 async fn keep_alive(response: &mut SendStream) -> Result<Infallible, LinkEnd> {
     loop {
-        sleep(BEAT).await;
+        sleep(KEEP_ALIVE_INTERVAL).await;
         // Receivers must ignore messages of this kind.
         send_capsule(response, &Capsule::Grease { num: 0 }).await?;
     }
@@ -206,7 +206,7 @@ async fn until_ended(request: impl AsyncRead + Unpin) -> Result<Infallible, Link
 /// Ends the session and the connection. Without a message before it, the end of the session means
 /// code 0. Waits for the other end to close the connection first, because it then has received
 /// everything.
-async fn part(connection: &Connection, response: &mut SendStream) {
+async fn end_session(connection: &Connection, response: &mut SendStream) {
     if response.finish().is_ok() {
         let _ = timeout(GOODBYE_WITHIN, connection.closed()).await;
     }
@@ -217,6 +217,6 @@ async fn part(connection: &Connection, response: &mut SendStream) {
 const STREAMS_COUNT_MAX: u32 = 2;
 /// Interval of messages to a silent browser: half of the silence after which the connection is
 /// closed.
-const BEAT: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Closes a connection without an error (RFC 9114 §8.1).
 const H3_NO_ERROR: VarInt = VarInt::from_u32(0x100);

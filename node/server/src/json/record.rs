@@ -54,7 +54,7 @@ impl JsonRecord {
         if !line.trim_start().starts_with('{') {
             return Err("expected a JSON object, which begins with `{`".into());
         }
-        let line: Line<'_> = serde_json::from_str(line).map_err(|error| said(&error))?;
+        let line: Line<'_> = serde_json::from_str(line).map_err(|error| message_of(&error))?;
         if line.document.is_some() && line.kind != RecordType::Map {
             return Err("only a map has `document`".into());
         }
@@ -75,15 +75,15 @@ pub fn typed(view: &View) -> Vec<Typed<'_>> {
             let values = Some(values.iter().map(PrintedValue::of).collect());
             vec![Typed { kind: RecordType::Register, values, value: None }]
         }
-        View::Flag(on) => one(RecordType::Flag, Natural::Flag(*on)),
-        View::Counter(value) => one(RecordType::Counter, Natural::Counter(*value)),
+        View::Flag(on) => one(RecordType::Flag, PlainValue::Flag(*on)),
+        View::Counter(value) => one(RecordType::Counter, PlainValue::Counter(*value)),
         View::Set(elements) => one(
             RecordType::Set,
-            Natural::Set { json: elements.iter().map(PrintedElement::of).collect() },
+            PlainValue::Set { json: elements.iter().map(PrintedElement::of).collect() },
         ),
         View::Map(fields) => one(
             RecordType::Map,
-            Natural::Map(
+            PlainValue::Map(
                 fields.iter().map(|(name, views)| (name.as_str(), field(views))).collect(),
             ),
         ),
@@ -103,12 +103,12 @@ pub struct Typed<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     values: Option<Vec<PrintedValue<'a>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<Natural<'a>>,
+    value: Option<PlainValue<'a>>,
 }
 
 /// A row as a document of its own, with the context that the next write needs.
 #[derive(Serialize)]
-pub struct Whole<'a> {
+pub struct RecordDocument<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     collection: Option<Name>,
     key: Name,
@@ -128,7 +128,7 @@ pub struct Whole<'a> {
     weak: bool,
 }
 
-impl<'a> Whole<'a> {
+impl<'a> RecordDocument<'a> {
     /// Creates the document for a row. `collection` is empty if the keyspace has no collections.
     pub fn new(collection: &Bytes, key: &Bytes, view: &'a View, context: Option<String>) -> Self {
         let mut contents = typed(view);
@@ -178,7 +178,7 @@ pub struct CollectionDocument {
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Natural<'a> {
+enum PlainValue<'a> {
     Flag(bool),
     Counter(i64),
     Set { json: Vec<PrintedElement<'a>> },
@@ -354,8 +354,8 @@ fn content(
     let value = value.ok_or("`value` is missing")?;
     Ok(match kind {
         RecordType::Register => return Err("a register was read above".into()),
-        RecordType::Flag => View::Flag(natural(value)?),
-        RecordType::Counter => View::Counter(natural(value)?),
+        RecordType::Flag => View::Flag(plain_value(value)?),
+        RecordType::Counter => View::Counter(plain_value(value)?),
         RecordType::Set => View::Set(elements(value)?),
         RecordType::Map if depth == DEPTH_MAX => {
             return Err(format!("maps are nested deeper than {DEPTH_MAX} levels"));
@@ -370,7 +370,7 @@ fn register(values: Option<Vec<GivenValue<'_>>>, value: Option<&RawValue>) -> Re
         (Some(values), None) if values.is_empty() => return Err("`values` is empty".into()),
         (Some(values), None) => values,
         (None, Some(value)) => {
-            vec![serde_json::from_str(value.get()).map_err(|error| said(&error))?]
+            vec![serde_json::from_str(value.get()).map_err(|error| message_of(&error))?]
         }
         (None, None) => return Err("`values` (or `value`) is missing".into()),
     };
@@ -404,7 +404,7 @@ impl GivenValue<'_> {
 }
 
 /// Reads a value in one of two forms: `5`, or `{"json": 5}`.
-fn natural<T: for<'de> Deserialize<'de>>(value: &RawValue) -> Result<T, String> {
+fn plain_value<T: for<'de> Deserialize<'de>>(value: &RawValue) -> Result<T, String> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Wrapped<T> {
@@ -413,7 +413,7 @@ fn natural<T: for<'de> Deserialize<'de>>(value: &RawValue) -> Result<T, String> 
     serde_json::from_str::<Wrapped<T>>(value.get())
         .map(|wrapped| wrapped.json)
         .or_else(|_| serde_json::from_str(value.get()))
-        .map_err(|error| said(&error))
+        .map_err(|error| message_of(&error))
 }
 
 fn elements(value: &RawValue) -> Result<Vec<Element>, String> {
@@ -424,8 +424,8 @@ fn elements(value: &RawValue) -> Result<Vec<Element>, String> {
         Text(String),
         Raw(RawName),
     }
-    let given: Vec<GivenElement> =
-        natural(value).map_err(|_| "a set is a list of strings, whole numbers and {\"base64\"}")?;
+    let given: Vec<GivenElement> = plain_value(value)
+        .map_err(|_| "a set is a list of strings, whole numbers and {\"base64\"}")?;
     given
         .into_iter()
         .map(|element| {
@@ -440,7 +440,7 @@ fn elements(value: &RawValue) -> Result<Vec<Element>, String> {
 
 fn fields(value: &RawValue, depth: usize) -> Result<SortedMap<String, Vec<View>>, String> {
     let given: BTreeMap<String, &RawValue> =
-        serde_json::from_str(value.get()).map_err(|error| said(&error))?;
+        serde_json::from_str(value.get()).map_err(|error| message_of(&error))?;
     let read = |(name, given): (String, &RawValue)| {
         let in_field = |error: String| format!("field {name:?}: {error}");
         let nested: Vec<Nested<'_>> = if given.get().starts_with('[') {
@@ -448,7 +448,7 @@ fn fields(value: &RawValue, depth: usize) -> Result<SortedMap<String, Vec<View>>
         } else {
             serde_json::from_str(given.get()).map(|one| vec![one])
         }
-        .map_err(|error| in_field(said(&error)))?;
+        .map_err(|error| in_field(message_of(&error)))?;
         let views = nested
             .into_iter()
             .map(|nested| content(nested.kind, nested.values, nested.value, depth));
@@ -473,10 +473,10 @@ fn from_base64(text: &str) -> Result<Bytes, String> {
 }
 
 /// Returns the message of an error without serde's line number, because there is only one line.
-pub fn said(error: &serde_json::Error) -> String {
+pub fn message_of(error: &serde_json::Error) -> String {
     let text = error.to_string();
     match text.rsplit_once(" at line 1 column ") {
-        Some((said, column)) => format!("{said} (column {column})"),
+        Some((message, column)) => format!("{message} (column {column})"),
         None => text,
     }
 }

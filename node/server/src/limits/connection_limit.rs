@@ -8,6 +8,9 @@
 //! the oldest of its subject that has the most. So a single client can use all permits, but cannot
 //! keep others out.
 //! Invariant: every entry belongs to a `ConnectionPermit` that exists.
+//!
+//! A *credential* is a registered token or signing key. A *subject* is one user of a credential, as
+//! a signed token names it. A *tenant* is a credential together with a subject.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,7 +91,7 @@ pub(crate) struct ConnectionPermit {
     /// The client's address. On the connection of a proxy, it changes with each request.
     address: Mutex<Option<IpAddr>>,
     tenant: OnceLock<CountedConnection>,
-    is_nodes: AtomicBool,
+    is_peer: AtomicBool,
     lost: Arc<Notify>,
 }
 
@@ -102,8 +105,8 @@ impl ConnectionLimit {
     pub(crate) fn enter(&self, address: Option<IpAddr>) -> Option<ConnectionPermit> {
         let mut permits = self.permits();
         if permits.taken.len() >= self.0.count_max {
-            let loser = permits.loser(self.0.count_max)?;
-            if let Some(taken) = permits.remove(loser) {
+            let evicted = permits.next_evicted(self.0.count_max)?;
+            if let Some(taken) = permits.remove(evicted) {
                 taken.lost.notify_one();
             }
         }
@@ -117,13 +120,12 @@ impl ConnectionLimit {
                 lost: Arc::clone(&lost),
             },
         );
-        let (tenant, is_nodes) = Default::default();
         Some(ConnectionPermit {
             limit: self.clone(),
             number,
             address: Mutex::new(address),
-            tenant,
-            is_nodes,
+            tenant: OnceLock::new(),
+            is_peer: AtomicBool::new(false),
             lost,
         })
     }
@@ -134,8 +136,10 @@ impl ConnectionLimit {
 }
 
 impl Permits {
-    /// Returns the connection that loses its permit to the next one.
-    fn loser(&self, count_max: usize) -> Option<u64> {
+    /// Returns the connection that loses its permit to a new one.
+    fn next_evicted(&self, count_max: usize) -> Option<u64> {
+        // Unauthenticated clients lose first, unless they have few permits while some credential
+        // has many. Otherwise that credential could keep every new client from logging in.
         let holders = match self.by_count.last().filter(|(count, _)| !is_small(count_max, *count)) {
             Some((_, largest))
                 if self.unauthenticated.permits_count <= count_max / UNAUTHENTICATED_PART =>
@@ -214,10 +218,10 @@ impl ConnectionPermit {
         }
     }
 
-    /// Notes that the connection is from a node of the cluster. It keeps its place, and no longer
-    /// counts.
+    /// Notes that the connection is from a node of the cluster. It can then no longer be evicted,
+    /// and does not count against the limit.
     pub(crate) fn belongs_to_node(&self) {
-        self.is_nodes.store(true, Relaxed);
+        self.is_peer.store(true, Relaxed);
         self.limit.permits().remove(self.number);
     }
 
@@ -240,7 +244,7 @@ impl ConnectionPermit {
     pub(crate) fn payer(&self) -> Payer {
         match self.tenant() {
             Some(tenant) => Payer::Client(ClientKey::Tenant(tenant)),
-            None if self.is_nodes.load(Relaxed) => Payer::Nodes,
+            None if self.is_peer.load(Relaxed) => Payer::Nodes,
             None => Payer::Client(self.unauthenticated()),
         }
     }

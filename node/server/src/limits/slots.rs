@@ -60,6 +60,8 @@ impl FairSlots {
 
     /// Takes a slot when it is the client's turn.
     pub(crate) async fn take(&self, client: ClientKey) -> FairSlot {
+        // The fair queue knows only tenants, so each unauthenticated client becomes a subject of
+        // one special credential.
         let address = |subject| Tenant { subject, ..Tenant::BACKGROUND };
         let tenant = match client {
             ClientKey::Tenant(tenant) => tenant,
@@ -90,6 +92,9 @@ impl FairSlots {
 impl SlotPool {
     fn admits(&self, tenant: Tenant) -> bool {
         let Some(excess) = self.taken.total().checked_sub(self.count) else { return true };
+
+        // All regular slots are taken. The first spare one is for a subject without a slot, and the
+        // second for a credential without one.
         let own = self.taken.of(tenant);
         self.has_spare && excess < usize::from(own.subject == 0) + usize::from(own.credential == 0)
     }
@@ -139,7 +144,8 @@ impl Drop for FairSlot {
                 requests.push((tenant, request));
             }
         }
-        // A slot comes back at once if its request has just ended, and then needs the lock.
+        // Send without the lock: if a receiver has just gone, the send drops the slot, and that
+        // calls this function again.
         drop(queues);
         for (tenant, request) in requests {
             let _ = request.send(Self(self.0.clone(), tenant));
@@ -148,7 +154,8 @@ impl Drop for FairSlot {
 }
 
 /// Work that takes this long delays other requests more than a pass through all waiting tasks does.
-/// Guess.
+/// Guess. A shorter time yields more often than is useful; a longer one lets a series of small jobs
+/// hold the thread.
 const NOTICEABLE: Duration = Duration::from_micros(100);
 
 #[cfg(test)]

@@ -1,19 +1,23 @@
-//! Shares the time that connections take on the node's thread among clients, however many
-//! connections each one has.
+//! Shares the time of a thread that serves connections among its clients, however many connections
+//! each one has. This is deficit round robin, with processor time in place of bytes.
 //!
-//! Shape: the time of each poll of a connection's task is charged to its `Payer`. The task asks
-//! before each *step*, such as a read, a write or the next request (`poll_step`). Once the payer
-//! has spent a `QUANTUM`, its tasks get no more steps and wait in its queue. A *round* ends when
-//! all other tasks and the sockets have been looked at. Then each payer gets a new quantum, but
-//! only one of the unauthenticated clients does, because an unauthenticated client can have many
-//! addresses. A task that waits for a step still does its other work, so it never keeps a
-//! `FairSlot` from other clients.
-//! The subjects of a credential have one share, whose queue is fair among them. Credentials get
-//! quanta by weight.
-//! Source: deficit round robin (Shreedhar and Varghese, 1995);
-//! docs/design/admission.md#connections.
-//! Invariant: the thread is never idle while a task waits for a step. So a client that is alone
-//! gets all of its time.
+//! The time of each poll of a connection's task is charged to its `Payer`. The task asks for
+//! permission before each *step*, such as a read, a write or the next request (`poll_step`). Once
+//! the payer has spent a `QUANTUM`, its tasks get no more steps, and wait in its queue.
+//!
+//! A *round* ends when the runtime has run all other tasks and polled the sockets. Then each payer
+//! gets a new quantum:
+//! - The users of a credential have one share, whose queue is fair among them. Credentials get
+//!   quanta by their weights.
+//! - Of the unauthenticated clients, only one gets a quantum in each round. An attacker can have
+//!   many addresses, and would otherwise get a share for each.
+//!
+//! Source: Shreedhar and Varghese, 1995; docs/design/admission.md#connections.
+//! Invariants:
+//! - The thread is never idle while a task waits for a step. So a client that is alone gets all of
+//!   its time.
+//! - A task that waits for a step still does its other work, so it never keeps a `FairSlot` from
+//!   other clients.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -75,7 +79,7 @@ struct TimeShare {
     weight: Cell<Option<u16>>,
     /// The time that no quantum has paid for yet.
     spent: Cell<Duration>,
-    /// Calls the tasks that wait for a step.
+    /// The tasks that wait for a step. A message wakes one.
     queue: RefCell<FairQueue<oneshot::Sender<()>>>,
     is_due: Cell<bool>,
 }
@@ -103,8 +107,13 @@ thread_local! {
 impl TimeShares {
     /// Creates the shares, and starts the task that gives them their quanta.
     pub(crate) fn start() -> Rc<Self> {
-        let (shares, sweep_count, due, due_unauthenticated, became_due) = Default::default();
-        let shares = Rc::new(Self { shares, sweep_count, due, due_unauthenticated, became_due });
+        let shares = Rc::new(Self {
+            shares: RefCell::default(),
+            sweep_count: Cell::new(0),
+            due: RefCell::default(),
+            due_unauthenticated: RefCell::default(),
+            became_due: Notify::new(),
+        });
         spawn_local(Rc::clone(&shares).run_round_robin());
         SHARES.set(Rc::downgrade(&shares));
         shares
@@ -117,19 +126,19 @@ impl TimeShares {
         mut task: Pin<&mut impl Future<Output = T>>,
     ) -> T {
         let mut share = self.share(payer().split().0);
-        let mut call: Option<oneshot::Receiver<()>> = None;
+        let mut wakeup: Option<oneshot::Receiver<()>> = None;
         poll_fn(|cx| {
-            let is_called = call.take_if(|call| call.poll_unpin(cx).is_ready()).is_some();
+            let is_woken = wakeup.take_if(|wakeup| wakeup.poll_unpin(cx).is_ready()).is_some();
             let (payer, tenant) = payer().split();
             if payer != share.payer {
                 share = self.share(payer);
-                call = None;
+                wakeup = None;
             }
 
-            // The first task of a queue always gets on, even if other tasks of its payer have run
-            // before it.
+            // A task that was woken from the queue gets a whole quantum, even if other tasks of its
+            // payer have run since. Otherwise it could starve.
             let allowed =
-                if is_called { QUANTUM } else { QUANTUM.saturating_sub(share.spent.get()) };
+                if is_woken { QUANTUM } else { QUANTUM.saturating_sub(share.spent.get()) };
             CURRENT.set(Some(TimedPoll {
                 began: Instant::now(),
                 allowed,
@@ -139,20 +148,22 @@ impl TimeShares {
             let outcome = task.as_mut().poll(cx);
             let poll = CURRENT.take().expect("no charged task runs inside of another one");
             let spent = poll.spent().min(SPENT_MAX);
+
+            // Charge the payer. If the task was refused a step, it joins the payer's queue.
             share.weight.set((tenant != Tenant::BACKGROUND).then_some(tenant.weight.max(1)));
             share.spent.set((share.spent.get() + spent).min(SPENT_MAX));
 
-            if poll.is_stopped && call.is_none() {
-                let (caller, called) = oneshot::channel();
-                share.queue.borrow_mut().push(tenant, caller);
+            if poll.is_stopped && wakeup.is_none() {
+                let (wake, woken) = oneshot::channel();
+                share.queue.borrow_mut().push(tenant, wake);
                 // This poll only registers the waker.
-                let _ = call.insert(called).poll_unpin(cx);
+                let _ = wakeup.insert(woken).poll_unpin(cx);
             }
             if !share.queue.borrow().is_empty() {
                 share.queue.borrow_mut().charge(tenant, spent.subsec_nanos().into());
             }
-            if is_called {
-                share.call_next();
+            if is_woken {
+                share.wake_next();
             }
             self.note_if_due(&share);
             outcome
@@ -179,6 +190,7 @@ impl TimeShares {
         Rc::clone(shares.entry(payer).or_insert_with_key(new))
     }
 
+    /// Lists a share for the next round, if it has used its quantum or has waiting tasks.
     fn note_if_due(&self, share: &Rc<TimeShare>) {
         let needs_quantum = share.spent.get() >= QUANTUM || !share.queue.borrow().is_empty();
         if needs_quantum && !share.is_due.replace(true) {
@@ -191,10 +203,13 @@ impl TimeShares {
         }
     }
 
+    /// Hands out new quanta, once in each round.
     async fn run_round_robin(self: Rc<Self>) {
         let mut round = Vec::new();
         loop {
             self.became_due.notified().await;
+
+            // This returns when the round has ended.
             yield_now().await;
             let unauthenticated = self.due_unauthenticated.borrow_mut().pop_front();
             let heaviest =
@@ -202,10 +217,13 @@ impl TimeShares {
             round.append(&mut self.due.borrow_mut());
             for share in round.drain(..).chain(unauthenticated) {
                 share.is_due.set(false);
+
+                // The heaviest credential gets a whole quantum, and the others their fraction of
+                // it.
                 let quantum = QUANTUM * u32::from(share.weight.get().unwrap_or(heaviest))
                     / u32::from(heaviest);
                 share.spent.set(share.spent.get().saturating_sub(quantum));
-                share.call_next();
+                share.wake_next();
                 self.note_if_due(&share);
             }
             if !self.due_unauthenticated.borrow().is_empty() {
@@ -216,13 +234,13 @@ impl TimeShares {
 }
 
 impl TimeShare {
-    /// Wakes the first task of the queue, if time is left. That task calls the next one, so a long
+    /// Wakes the first task of the queue, if time is left. That task wakes the next one, so a long
     /// queue costs nothing.
-    fn call_next(&self) {
+    fn wake_next(&self) {
         let mut queue = self.queue.borrow_mut();
-        // A call fails if its task has ended.
+        // The send fails if the task has ended. Then try the next one.
         while self.spent.get() < QUANTUM
-            && queue.pop().is_some_and(|(_, caller)| caller.send(()).is_err())
+            && queue.pop().is_some_and(|(_, wake)| wake.send(()).is_err())
         {}
     }
 }
@@ -322,10 +340,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Stepped<S> {
     }
 }
 
-/// The time of one payer in a round. Guess: a round without work takes a hundredth of it.
+/// The time of one payer in a round. Guess: a round without work takes a hundredth of it. A longer
+/// quantum lets busy clients delay the others more; a shorter one spends more time on the rounds.
 const QUANTUM: Duration = Duration::from_micros(500);
 /// Charged for each step beside the measured time, because a request also causes work in the event
-/// loop. Guess.
+/// loop. Guess. If it is too small, many tiny requests get more than their share; if too large,
+/// they get less.
 const STEP: Duration = Duration::from_micros(4);
 /// Most time that a payer can owe. A busy machine can interrupt any poll for long.
 const SPENT_MAX: Duration = Duration::from_millis(10);

@@ -46,8 +46,8 @@ impl DirectoryDisk {
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, OpenError> {
         let path = path.into();
         Self::check_format(&path)?;
-        own(&path).map_err(failed)?;
-        let lock = writable(&path.join(LOCK_FILE)).map_err(failed)?;
+        make_private_directory(&path).map_err(failed)?;
+        let lock = open_writable(&path.join(LOCK_FILE)).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => Ok(Self {
                 wal_mode: probe(&path),
@@ -109,7 +109,7 @@ impl Disk for DirectoryDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<PagedFile> {
-        PagedFile::new(writable(&self.path.join(name))?)
+        PagedFile::new(open_writable(&self.path.join(name))?)
     }
 
     fn open_wal(&self, name: &str) -> io::Result<WalFile> {
@@ -135,7 +135,7 @@ impl Disk for DirectoryDisk {
 
     fn directory(&self, name: &str) -> io::Result<Self> {
         let path = self.path.join(name);
-        own(&path)?;
+        make_private_directory(&path)?;
         self.sync_directory()?;
         Ok(Self {
             wal_mode: probe(&path),
@@ -188,8 +188,8 @@ pub struct WalFile {
 impl WalFile {
     fn open(path: &Path, wal_mode: WalMode) -> io::Result<Self> {
         let file = match wal_mode {
-            WalMode::Direct => direct(path)?,
-            WalMode::Synced => writable(path)?,
+            WalMode::Direct => open_direct(path)?,
+            WalMode::Synced => open_writable(path)?,
         };
         let file = FileBackend::new(file).map_err(io::Error::other)?;
         Ok(Self { file, wal_mode, is_unsynced: AtomicBool::new(true) })
@@ -238,7 +238,7 @@ fn probe(directory: &Path) -> WalMode {
 }
 
 #[cfg(target_os = "linux")]
-fn direct(path: &Path) -> io::Result<File> {
+fn open_direct(path: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt;
 
     let flags = (rustix::fs::OFlags::DIRECT | rustix::fs::OFlags::DSYNC).bits().cast_signed();
@@ -249,16 +249,16 @@ fn direct(path: &Path) -> io::Result<File> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn direct(_path: &Path) -> io::Result<File> {
+fn open_direct(_path: &Path) -> io::Result<File> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-fn writable(path: &Path) -> io::Result<File> {
+fn open_writable(path: &Path) -> io::Result<File> {
     private_files::open(private_files::options().read(true).write(true).truncate(false), path)
 }
 
 /// Creates a directory of this node, or removes other users' access to an existing one.
-fn own(path: &Path) -> io::Result<()> {
+fn make_private_directory(path: &Path) -> io::Result<()> {
     private_files::make_directory(path)?;
     if let Err(error) = private_files::close_directory(path) {
         info!(

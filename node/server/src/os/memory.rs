@@ -55,32 +55,37 @@ fn bytes_in(file: &Path, label: &str) -> Option<u64> {
 /// only the group of the container is visible, but version 1 reports the limit that it inherits.
 fn groups(root: &Path) -> Vec<u64> {
     let own = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    let limit = own.lines().filter_map(|line| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (tree, files) = match controllers {
-            "" => ("sys/fs/cgroup", ["memory.max", "memory.high"]),
-            _ if controllers.split(',').any(|name| name == "memory") => {
-                ("sys/fs/cgroup/memory", ["memory.limit_in_bytes", "memory.stat"])
-            }
-            _ => return None,
+    let mut limits = Vec::new();
+    for line in own.lines() {
+        // A line is `ID:CONTROLLERS:GROUP`. Version 2 names no controllers.
+        let Some((_, rest)) = line.split_once(':') else { continue };
+        let Some((controllers, group)) = rest.split_once(':') else { continue };
+        let (tree, files) = if controllers.is_empty() {
+            ("sys/fs/cgroup", ["memory.max", "memory.high"])
+        } else if controllers.split(',').any(|name| name == "memory") {
+            ("sys/fs/cgroup/memory", ["memory.limit_in_bytes", "memory.stat"])
+        } else {
+            continue;
         };
-        Some((root.join(tree), group.trim_start_matches('/'), files))
-    });
-    let paths = limit.flat_map(|(tree, group, files)| {
-        Path::new(group)
-            .ancestors()
-            .flat_map(move |group| files.map(|file| tree.join(group).join(file)))
-    });
-    let limit_in = |text: String| {
-        text.lines().find_map(|line| {
-            line.trim_start_matches("hierarchical_memory_limit ").parse::<u64>().ok()
-        })
-    };
-    paths.filter_map(|path| limit_in(fs::read_to_string(path).ok()?)).collect()
+
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            for file in files {
+                limits.extend(limit_in(&root.join(tree).join(group).join(file)));
+            }
+        }
+    }
+    limits
+}
+
+/// Reads the limit in a file of a control group; `None` if the file is missing or says `max`.
+fn limit_in(file: &Path) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    text.lines().find_map(|line| line.trim_start_matches("hierarchical_memory_limit ").parse().ok())
 }
 
 /// Address space that is reserved and not used: stacks, heaps of threads, and the program itself.
-/// Guess, from `VmSize` of an idle node.
+/// Guess, from `VmSize` of an idle node. If it is too small, the node can run out of address space
+/// under `ulimit -v`; if too large, its default limits are lower than they need be.
 const UNUSED_BYTES: u64 = 256 << 20;
 
 #[cfg(test)]

@@ -111,7 +111,7 @@ impl ReaderPool {
         let was_empty = state.reads.is_empty();
         for effect in effects.drain(..) {
             match (state.reads.back_mut(), effect) {
-                // One completion has one limit for its work.
+                // Join consecutive loads, so that they return as one result.
                 (Some(ReadEffect::Load { keys }), ReadEffect::Load { keys: more }) => {
                     keys.extend(more)
                 }
@@ -153,6 +153,8 @@ impl ReaderPool {
             if self.needs_runner(&state) {
                 state = self.take_turn(state);
             } else if let Some(fetch) = state.fetches.pop_front() {
+                // Make one lookup of the first read-ahead, which then goes to the back of the
+                // queue.
                 let Some(index) = fetch.take_index() else { continue };
                 state.fetches.push_back(Arc::clone(&fetch));
                 drop(state);
@@ -170,6 +172,8 @@ impl ReaderPool {
                     thread::park_timeout(IDLE_MAX)
                 }
                 state = self.state();
+
+                // `wake` removes a thread from the list. One that is still listed has timed out.
                 let is_unneeded =
                     state.idle.extract_if(.., |idle| idle.id() == this.id()).count() > 0;
                 if is_unneeded && state.threads_count > 1 {
@@ -192,14 +196,22 @@ impl ReaderPool {
         for effect in std::iter::from_fn(|| self.state().reads.pop_front()).take(count) {
             let mut done = reader.perform(effect);
             let has_failed = matches!(done.last(), Some(StoreDone::Failed(_)));
+
+            // A failed store expects no further results, so the pool closes itself.
             if has_failed {
                 let mut state = self.state();
                 (state.reader, state.reads) = Default::default();
             }
-            if TURN
-                .with_borrow_mut(|turn| turn.as_mut().map(|turn| turn.done.append(&mut done)))
-                .is_none()
-            {
+            // If the read has waited for the disk, another thread is the runner now (`hand_over`).
+            // This one then only delivers its own result.
+            let is_runner = TURN.with_borrow_mut(|turn| match turn {
+                Some(turn) => {
+                    turn.done.append(&mut done);
+                    true
+                }
+                None => false,
+            });
+            if !is_runner {
                 reader.deliver(done);
                 break;
             }
@@ -292,13 +304,16 @@ fn fetch_all(count: usize, look_up: Lookup) {
     }
 
     pool.state().fetches.retain(|queued| !Arc::ptr_eq(queued, &fetch));
+
+    // Wait for the lookups that other threads have begun.
     if Arc::into_inner(fetch).is_none() {
         hand_over();
         let _ = ended.recv();
     }
 }
 
-/// Time without work after which a thread ends. Guess: far longer than starting one takes.
+/// Time without work after which a thread ends. Guess: far longer than starting one takes. A
+/// shorter time starts threads more often; a longer one keeps the stacks of idle ones.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

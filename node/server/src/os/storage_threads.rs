@@ -3,9 +3,9 @@
 //!
 //! Shape: the two writers each have an inbox. They take all work in it at once, perform it, and
 //! send the results as one batch. WAL records that arrive during a sync therefore form the next
-//! group, without any artificial delay. Clients' reads and syncs never wait for a flush or a
-//! background read. A flush pauses between its chunks of rows, if there is other work and enough
-//! memory left.
+//! group, without any artificial delay (group commit). Clients' reads and syncs never wait for a
+//! flush or a background read. A flush pauses between its chunks of rows, if there is other work
+//! and enough memory left.
 //! Bounds: the work in the inboxes is bounded by the node's open requests and by the store's memory
 //! (`pressure`). There are never more results than work.
 //! After a failure the store requests `Reopen`. The WAL thread then closes all files and tries to
@@ -250,20 +250,21 @@ impl Drop for StorageThreads {
 }
 
 impl<D: Disk> ThreadState<D> {
+    /// Runs the WAL thread: appends and syncs the records that wait, as one group, again and again.
     fn run_wal(self: &Arc<Self>) {
-        let mut looked_at = Instant::now();
+        let mut space_checked_at = Instant::now();
         loop {
             let idle_after = Some(IDLE_AFTER);
             match self.inboxes.wal.take(idle_after) {
                 Taken::Work(effects) => {
                     let began = Instant::now();
-                    let is_heard = self.work(&self.wal, |thread| thread.perform(effects));
+                    let has_receiver = self.work(&self.wal, |thread| thread.perform(effects));
                     self.commits.0.observe(began.elapsed().as_secs_f64());
-                    if !is_heard || !self.work(&self.wal, WalThread::keep_ahead) {
+                    if !has_receiver || !self.work(&self.wal, WalThread::keep_ahead) {
                         return;
                     }
-                    if began.duration_since(looked_at) >= LOOK_PERIOD {
-                        looked_at = began;
+                    if began.duration_since(space_checked_at) >= SPACE_CHECK_PERIOD {
+                        space_checked_at = began;
                         self.work(&self.wal, WalThread::look_at_space);
                     }
                 }
@@ -291,6 +292,7 @@ impl<D: Disk> ThreadState<D> {
         self.inboxes.background.open(reader);
     }
 
+    /// Runs the thread that writes the rows file.
     fn run_rows(&self) {
         self.inboxes.background.attach();
         while let Taken::Work(effects) = self.inboxes.rows.take(None) {
@@ -367,6 +369,7 @@ impl<D: Disk> ThreadState<D> {
         self.done.send(done).is_ok()
     }
 
+    /// Notes how much of the files the next opening must check because of a failure.
     fn doubt(&self, failure: &StoreFailure) {
         let mut doubt = locked(&self.doubt);
         *doubt = failure.doubt().max(*doubt);
@@ -424,13 +427,15 @@ fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
 }
 
 /// Most threads for the reads of clients. Background reads have half as many. Guess: the queue
-/// depth that fills an SSD.
+/// depth that fills an SSD. Fewer would leave a fast disk idle; more would only wait for it, and
+/// hold memory.
 const READERS_MAX: usize = 32;
 /// Page cache for each read that may run at once, as a measure of the store's memory: the size of
 /// the largest object.
 const CACHE_BYTES_PER_READ: usize = 4 << 20;
 /// Longest pause of a flush for each submission of other work, of which even an idle node has some.
-/// Guess: a slow sync, so a single client that writes without a break still gets whole pauses.
+/// Guess: a slow sync, so a single client that writes without a break still gets whole pauses. With
+/// less, flushes disturb such a client more; with more, they are slow on a nearly idle node.
 const PAUSE_PER_SUBMIT: Duration = Duration::from_millis(10);
 const REOPEN_WAIT_MIN: Duration = Duration::from_secs(1);
 const REOPEN_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -439,7 +444,7 @@ const REOPEN_WAIT_MAX: Duration = Duration::from_secs(30);
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// How often the WAL thread checks the free disk space while it has work. A full disk takes only
 /// deletes, which write little.
-const LOOK_PERIOD: Duration = Duration::from_secs(1);
+const SPACE_CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

@@ -49,10 +49,10 @@ impl AddressBook {
             warn!(file = %path.display(), reason, "cannot read the addresses of other nodes; starting without them");
             Addresses::new()
         });
-        let (sender, notes) = mpsc::channel();
+        let (sender, changes) = mpsc::channel();
         let writer = std::thread::Builder::new()
             .name("shoal addresses".to_owned())
-            .spawn(move || keep(&path, &notes))?;
+            .spawn(move || write_changes(&path, &changes))?;
         Ok(Self { known, writer: Some((sender, writer)) })
     }
 
@@ -86,9 +86,9 @@ impl Drop for AddressBook {
 
 /// Writes the address book whenever it changes, until the book is dropped. If several versions
 /// wait, only the last one is written.
-fn keep(path: &Path, notes: &mpsc::Receiver<Addresses>) {
-    while let Ok(mut addresses) = notes.recv() {
-        addresses = notes.try_iter().last().unwrap_or(addresses);
+fn write_changes(path: &Path, changes: &mpsc::Receiver<Addresses>) {
+    while let Ok(mut addresses) = changes.recv() {
+        addresses = changes.try_iter().last().unwrap_or(addresses);
         if let Err(error) = write(path, &addresses) {
             warn!(file = %path.display(), %error, "cannot store the addresses of other nodes");
         }

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use shoal_protocol::member::Member;
 use tokio::sync::Notify;
 
-use super::Complaint;
+use super::ErrorLog;
 use crate::config::ADDRESSES_COUNT_MAX;
 
 /// A connection on which a node has proven its identity.
@@ -40,7 +40,7 @@ pub(super) struct KnownPeer {
     /// Notified when the node has a new address or process, so that attempts in flight are
     /// outdated.
     pub(super) moved: Notify,
-    pub(super) complaint: RefCell<Complaint>,
+    pub(super) error_log: RefCell<ErrorLog>,
 }
 
 impl KnownPeer {
@@ -71,6 +71,9 @@ impl KnownPeer {
     /// each name, the seed where it was found, and those in the address book.
     pub(super) fn addresses(&self) -> Vec<String> {
         let mut addresses = self.advertised.borrow().clone();
+
+        // DNS can be stale. So each advertised name is also tried with its port at the IP address
+        // from which the node has connected.
         let at_source = |name: &String| {
             let port = name.rsplit_once(':')?.1.parse().ok()?;
             Some(SocketAddr::new(self.source.get()?, port).to_string())

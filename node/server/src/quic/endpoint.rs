@@ -58,25 +58,26 @@ pub(crate) fn share_port(_: &Socket) -> io::Result<()> {
 
 /// The QUIC settings that contain this node's certificate. When they change, existing connections
 /// keep the old ones.
-pub(crate) struct Sides {
+pub(crate) struct QuicConfigs {
     /// For incoming connections.
     server: quinn::ServerConfig,
     /// For connections to other nodes.
-    pub(crate) dialer: DialerSides,
+    pub(crate) dialer: DialerConfigs,
 }
 
 /// Settings for connections to other nodes.
 #[derive(Clone)]
-pub(crate) struct DialerSides {
+pub(crate) struct DialerConfigs {
     pub(crate) peer: quinn::ClientConfig,
     pub(crate) gossip: quinn::ClientConfig,
 }
 
-/// Starts QUIC on a bound socket. With `sides` it accepts connections, which the `acceptor` takes.
+/// Starts QUIC on a bound socket. With `configs` it accepts connections, which the `acceptor`
+/// takes.
 /// `number` tells the sockets of a node apart.
 pub(crate) fn open(
     socket: UdpSocket,
-    sides: Option<&Sides>,
+    configs: Option<&QuicConfigs>,
     secret: &ClusterSecret,
     node: NodeId,
     number: u8,
@@ -90,7 +91,7 @@ pub(crate) fn open(
 
     quinn::Endpoint::new(
         config,
-        sides.map(|sides| sides.server.clone()),
+        configs.map(|configs| configs.server.clone()),
         socket,
         Arc::new(FairRuntime),
     )
@@ -103,12 +104,12 @@ fn reset_key(secret: &ClusterSecret, node: NodeId, number: u8) -> ResetKey {
 }
 
 /// Uses another certificate for new incoming connections.
-pub(crate) fn renew(endpoint: &quinn::Endpoint, sides: &Sides) {
-    endpoint.set_server_config(Some(sides.server.clone()));
+pub(crate) fn renew(endpoint: &quinn::Endpoint, configs: &QuicConfigs) {
+    endpoint.set_server_config(Some(configs.server.clone()));
 }
 
 /// Creates the settings of all connections, for a socket with this receive window.
-pub(crate) fn sides(tls: &NodeTls, window_bytes: u32) -> Sides {
+pub(crate) fn configs(tls: &NodeTls, window_bytes: u32) -> QuicConfigs {
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(CheckingTls(tls.server.clone())));
     let mut to_all = transport(window_bytes, IDLE_SERVER);
     // The kind of the other end is known only after the handshake. Only gossip uses the datagrams.
@@ -136,7 +137,7 @@ pub(crate) fn sides(tls: &NodeTls, window_bytes: u32) -> Sides {
     to_members.datagram_receive_buffer_size(Some(DATAGRAMS_BYTES_MAX));
     to_members.datagram_send_buffer_size(DATAGRAMS_BYTES_MAX);
     gossip.transport_config(Arc::new(to_members));
-    Sides { server, dialer: DialerSides { peer, gossip } }
+    QuicConfigs { server, dialer: DialerConfigs { peer, gossip } }
 }
 
 /// Returns the connection attempt, unless its sender must first prove its address. `is_busy`: many
@@ -221,7 +222,8 @@ pub(crate) const MTU_BYTES_MAX: u16 = 6_500;
 const INITIAL_WINDOW_BYTES: u64 = 10 * MTU_BYTES_MAX as u64;
 /// Round-trip time assumed before the first measurement. A lost first packet is repeated after
 /// three times this value. Guess for nodes in one region; with QUIC's default of 333 ms, a node
-/// that has just restarted would wait a second.
+/// that has just restarted would wait a second. A much lower value would repeat first packets in
+/// vain between distant regions.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 /// Most packets received before an acknowledgement. Compared with QUIC's default of 2, small
 /// messages take 18 % less CPU.
@@ -240,13 +242,16 @@ const HTTP3_STREAMS_COUNT: u32 = 3;
 /// Silence after which an incoming connection is closed. Clients can be idle for long; they set a
 /// shorter time if they want one.
 const IDLE_SERVER: Duration = Duration::from_secs(30);
-/// Silence after which a connection to a peer is closed. Guess: a few lost keep-alives.
+/// Silence after which a connection to a peer is closed. Guess: a few lost keep-alives. A shorter
+/// time closes links after a brief pause; with a longer one, requests go to a dead node for longer.
 const IDLE_PEER: Duration = Duration::from_secs(4);
 /// Silence after which a gossip connection is closed. It is opened again when it is needed. Guess:
-/// in a cluster of up to 30 members, any two exchange gossip more often than this.
+/// in a cluster of up to 30 members, any two exchange gossip more often than this. A shorter time
+/// needs more handshakes; a longer one keeps more connections in a large cluster.
 const IDLE_GOSSIP: Duration = Duration::from_secs(30);
 /// Most bytes of datagrams kept for each connection when the reader or the path is slow. The oldest
-/// are dropped first. Guess: several packets.
+/// are dropped first. Guess: several packets. With less, bursts lose gossip; more costs memory for
+/// each connection.
 const DATAGRAMS_BYTES_MAX: usize = 64 << 10;
 /// Interval of keep-alives on an idle connection, sent by the node that has dialed.
 const KEEP_ALIVE_PEER: Duration = Duration::from_secs(1);
@@ -257,7 +262,8 @@ const INCOMING_BYTES_MAX: u64 = 2 << 20;
 /// Most bytes kept for one attempt beside its first packet. A browser's hello has two packets,
 /// which it may repeat.
 const ATTEMPT_BYTES_MAX: u64 = 8 << 10;
-/// With more open connections than this, a sender must first prove its address. Guess.
+/// With more open connections than this, a sender must first prove its address. Guess. The proof
+/// costs a new connection one round trip. A higher count lets forged packets start more handshakes.
 const RETRY_ABOVE_COUNT: usize = 256;
 /// Most connections from addresses of cluster nodes, in addition to those of clients. Each node has
 /// up to four, and a cluster up to 100 nodes.
@@ -278,18 +284,18 @@ mod tests {
         let loopback = "127.0.0.1:0".parse().unwrap();
         let secrets = ClusterSecrets::one(secret.clone());
         let web = Arc::new(WebCertificates::new(secrets.clone(), provider()));
-        let sides = sides(
+        let configs = configs(
             &NodeTls::new(&NodeIdentity { node, secrets, files: None }, web).unwrap(),
             WINDOW_BYTES_MIN,
         );
         let open_endpoint = |number| {
-            open(bind(loopback, false).unwrap(), Some(&sides), &secret, node, number).unwrap()
+            open(bind(loopback, false).unwrap(), Some(&configs), &secret, node, number).unwrap()
         };
         let server = open_endpoint(0);
         let client = open_endpoint(1);
 
         let dialing = client
-            .connect_with(sides.dialer.peer, server.local_addr().unwrap(), NODE_SERVER_NAME)
+            .connect_with(configs.dialer.peer, server.local_addr().unwrap(), NODE_SERVER_NAME)
             .unwrap();
         let (connecting, task) = ConnectionTask::accept(server.accept().await.unwrap()).unwrap();
         let began = tokio::time::Instant::now();

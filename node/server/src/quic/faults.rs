@@ -183,5 +183,5 @@ static LISTEN: OnceLock<SocketAddr> = OnceLock::new();
 static FAULTS: RwLock<PeerFaults> = RwLock::new(BTreeMap::new());
 
 /// Most batches of datagrams that wait for one destination. Guess. QUIC's windows limit their
-/// bytes.
+/// bytes. If it is too small, a delayed link also loses packets.
 const DELAYED_COUNT_MAX: usize = 4096;

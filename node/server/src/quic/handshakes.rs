@@ -1,8 +1,8 @@
-//! Lets the addresses that open QUIC connections be served round robin at the handshake, which
-//! costs the node far more than the client.
+//! The queue of incoming QUIC connections that wait for their handshake. A handshake costs the node
+//! far more than the client, so addresses take turns.
 //!
-//! Invariant: the attempts of one address cannot take all places of the queue, so QUIC's own queue
-//! stays short.
+//! Invariant: the attempts of one address cannot fill the queue, so they cannot keep others out,
+//! and QUIC's own queue stays short.
 
 use std::net::IpAddr;
 
@@ -13,7 +13,7 @@ use crate::limits::slots::{FairSlot, FairSlots};
 
 /// The attempts that wait for their handshake.
 pub(crate) struct HandshakeQueue {
-    /// Each attempt takes 1.
+    /// The capacity of the queue, in attempts, which the addresses share.
     places: Budget,
     slot: FairSlots,
 }
@@ -28,7 +28,7 @@ impl HandshakeQueue {
         self.places.held() >= WAITING_COUNT_MAX / 4
     }
 
-    /// Returns a future that waits for the quantum of an attempt; `None` if its address has no
+    /// Returns a future that waits for the turn of an attempt; `None` if its address has no
     /// capacity in the queue.
     pub(crate) fn enter(&self, address: IpAddr) -> Option<impl Future<Output = FairSlot> + use<>> {
         let network = network(address);
@@ -42,7 +42,8 @@ impl HandshakeQueue {
 }
 
 /// Most attempts that wait, without the reserve for addresses that have few. Guess: far more than
-/// 50 nodes that start at once need.
+/// 50 nodes that start at once need. A shorter queue drops more attempts of a burst; in a longer
+/// one they wait until their senders have given up.
 pub(crate) const WAITING_COUNT_MAX: usize = 256;
 
 #[cfg(test)]

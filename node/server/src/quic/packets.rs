@@ -1,5 +1,7 @@
 //! Checks each packet of a client after it was decrypted, and before QUIC handles its frames.
 //!
+//! Why: a client needs no token to complete a handshake, and crafted packets can make quinn use far
+//! more memory and time than they cost their sender (`waste`, `unacked`).
 //! Shape: quinn has no hook for that, so these types wrap its TLS, and add the check to each key.
 //! Sent packets are only counted. Connections of nodes are checked only until their certificate is
 //! known.
@@ -143,15 +145,19 @@ impl PacketCheck {
         if !waste.has_time_for_packet() || number > NUMBER_MAX {
             return Err(CryptoError);
         }
-        let is_early = is_of_handshake(header);
-        if !is_early && !numbers.as_mut().is_some_and(|numbers| numbers.insert(number)) {
+
+        // Drop a repeated packet, as QUIC would, so that it cannot lower a count twice.
+        let is_handshake = is_of_handshake(header);
+        if !is_handshake && !numbers.as_mut().is_some_and(|numbers| numbers.insert(number)) {
             return Err(CryptoError);
         }
 
         let is_admitted = packet.len() <= MTU_BYTES_MAX.into()
-            && if is_early { waste.admits_in_handshake(packet) } else { waste.admits(packet) }
+            && if is_handshake { waste.admits_in_handshake(packet) } else { waste.admits(packet) }
             && waste.unread() <= u64::from(*window_bytes) + UNCOUNTED_READS_BYTES;
-        // A packet is a slice of all that arrived with it, and would keep that in memory.
+
+        // An admitted packet is copied, because it is a slice of all that arrived with it, and
+        // would keep that in memory. Any other is emptied, which makes QUIC close the connection.
         *packet = if is_admitted { BytesMut::from(&packet[..]) } else { BytesMut::new() };
         if replace_reset_tokens(packet).is_none() {
             packet.clear();
@@ -205,7 +211,9 @@ impl Session for CheckingSession {
     fn read_handshake(&mut self, buf: &[u8]) -> Result<bool, TransportError> {
         let has_data = without_panic(|| self.tls.read_handshake(buf))??;
         if !self.tls.is_handshaking() {
-            self.check.end_handshake(PeerIdentity::of_chain(self.tls.peer_identity()).is_nodes());
+            self.check.end_handshake(
+                PeerIdentity::of_chain(self.tls.peer_identity()).belongs_to_a_node(),
+            );
         }
         Ok(has_data)
     }

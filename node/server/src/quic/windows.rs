@@ -100,6 +100,8 @@ impl<'a> Windows<'a> {
         self.permit
     }
 
+    /// Counts bytes that were read or written. After each narrow window's worth, asks the pool for
+    /// wide windows, until it gets them.
     fn moved(&self, bytes: usize) {
         self.moved_bytes.set(self.moved_bytes.get() + bytes);
         if self.moved_bytes.get() >= NARROW_BYTES as usize && self.wide.get().is_none() {

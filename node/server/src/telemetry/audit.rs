@@ -42,7 +42,7 @@ pub(crate) struct Audit {
     lines: LeakyBuckets<String>,
     throttled_lines: LeakyBuckets<Tenant>,
     /// For each principal, the refusals and failed changes without a line since its last line.
-    untold_counts: BTreeMap<String, u64>,
+    omitted_counts: BTreeMap<String, u64>,
 }
 
 type RefusalCounts = Family<[(&'static str, &'static str); 1], Counter>;
@@ -75,10 +75,11 @@ impl Audit {
             refusals,
             lines,
             throttled_lines,
-            untold_counts: BTreeMap::new(),
+            omitted_counts: BTreeMap::new(),
         }
     }
 
+    /// Notes a request that has arrived, if it may need a line.
     pub(crate) fn began(
         &mut self,
         of: (ConnectionId, RequestId),
@@ -87,11 +88,8 @@ impl Audit {
     ) {
         // A change that will be refused is not described, because its client may disconnect before
         // the refusal. Nor is a user's change of a group, because users could fill the log.
-        let change = by
-            .check_rights(request)
-            .ok()
-            .filter(|()| by.rights.user().is_none())
-            .and_then(|()| change(request));
+        let may_be_logged = by.check_rights(request).is_ok() && by.rights.user().is_none();
+        let change = if may_be_logged { change(request) } else { None };
         if change.is_some() || self.auth == Auth::On {
             self.in_flight.insert(of, AuditedRequest { by: Arc::clone(by), change, name: None });
         }
@@ -100,16 +98,17 @@ impl Audit {
     /// Returns the principal of a request in flight; without access control, only changes of the
     /// cluster have one.
     pub(crate) fn principal(&self, of: (ConnectionId, RequestId)) -> Option<&Principal> {
-        self.in_flight.get(&of).map(|heard| &*heard.by)
+        self.in_flight.get(&of).map(|request| &*request.by)
     }
 
     /// Sets the id that the request has over HTTP.
     pub(crate) fn name(&mut self, of: (ConnectionId, RequestId), name: Arc<str>) {
-        if let Some(heard) = self.in_flight.get_mut(&of) {
-            heard.name = Some(name);
+        if let Some(request) = self.in_flight.get_mut(&of) {
+            request.name = Some(name);
         }
     }
 
+    /// Writes the line for a request that was refused, or was a change.
     pub(crate) fn on_response(
         &mut self,
         of: (ConnectionId, RequestId),
@@ -132,6 +131,8 @@ impl Audit {
             (None, Ok(_), Some(change)) => {
                 info!(target: "audit", by, credential, address, request, "{change}")
             }
+            // A change that may have happened is always logged. One that has certainly failed
+            // counts against the limit of lines.
             (None, Err(error), Some(change)) if error.may_have_happened() => {
                 info!(target: "audit", by, credential, address, request, %error, "{change}");
             }
@@ -221,13 +222,13 @@ impl Audit {
     fn take_line(&mut self, now: Instant, by: &str) -> Option<u64> {
         if self.lines.add(now, by.to_owned(), Duration::from_secs(1) / LINES_PER_S).is_err() {
             // Some principals never get another line. The metric still counts their refusals.
-            if self.untold_counts.len() >= UNTOLD_COUNT_MAX {
-                self.untold_counts.pop_first();
+            if self.omitted_counts.len() >= OMITTED_COUNT_MAX {
+                self.omitted_counts.pop_first();
             }
-            *self.untold_counts.entry(by.to_owned()).or_default() += 1;
+            *self.omitted_counts.entry(by.to_owned()).or_default() += 1;
             return None;
         }
-        Some(self.untold_counts.remove(by).unwrap_or(0))
+        Some(self.omitted_counts.remove(by).unwrap_or(0))
     }
 }
 
@@ -258,6 +259,7 @@ fn refusal(result: &Result<ClientResponse, RequestError>) -> Option<&RequestErro
     result.as_ref().err().filter(is_refusal)
 }
 
+/// Describes the change that a request makes to the cluster; `None` if it makes none.
 fn change(request: &ClientRequest) -> Option<String> {
     match request {
         ClientRequest::Keyspace(request) => match request {
@@ -331,13 +333,15 @@ fn change(request: &ClientRequest) -> Option<String> {
 }
 
 /// Most principals whose omitted lines are counted.
-const UNTOLD_COUNT_MAX: usize = 1_024;
-/// Most bytes of a policy in a line; guess: enough for a usual one.
+const OMITTED_COUNT_MAX: usize = 1_024;
+/// Most bytes of a policy in a line; guess: enough for a usual one. More makes longer lines; with
+/// less, the log shows only a part of more policies.
 const POLICY_BYTES_MAX: usize = 4 << 10;
 /// Most bytes of a refusal in a line; enough for every text without a long name.
 const ERROR_BYTES_MAX: usize = 200;
 /// Lines about refusals and failed changes of one principal per second, and as many at once; guess:
-/// enough to identify the principal.
+/// enough to identify the principal. With more, an attacker fills the disk faster; with fewer, more
+/// refusals are only counted.
 const LINES_PER_S: u32 = 10;
 
 #[cfg(test)]
@@ -385,7 +389,7 @@ mod tests {
             audit.began(of, &Arc::new(Principal::operator()), &drop);
             audit.on_response(of, &result, Instant(0));
         }
-        assert_eq!(audit.untold_counts["operator"], 100 - u64::from(LINES_PER_S));
+        assert_eq!(audit.omitted_counts["operator"], 100 - u64::from(LINES_PER_S));
     }
 
     #[test]

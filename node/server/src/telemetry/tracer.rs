@@ -61,7 +61,7 @@ struct Recorder {
     node: NodeId,
     one_in: u32,
     /// Requests without `traceparent` since the last recorded one.
-    passed_over: u32,
+    unsampled_count: u32,
     ids: ChaCha8Rng,
     requests: BTreeMap<(ConnectionId, RequestId), Span>,
     /// Requests to replicas. Later ones have greater ids.
@@ -112,7 +112,7 @@ impl Tracer {
             Recorder {
                 node,
                 one_in,
-                passed_over: one_in,
+                unsampled_count: one_in,
                 ids,
                 requests,
                 outgoing,
@@ -134,7 +134,7 @@ impl Tracer {
     ) {
         let Some(recorder) = &mut self.0 else { return };
         let given = name.and_then(|name| name.trace);
-        if !recorder.records(given) {
+        if !recorder.is_sampled_next(given) {
             return;
         }
         let mut span = recorder.span(given, SpanKind::Server, operation.to_owned(), now);
@@ -176,7 +176,7 @@ impl Tracer {
                 let mut span = recorder.span(Some(parent), kind, format!("replica {what}"), now);
                 span.attributes.push(("shoal.node", to.to_string()));
                 recorder.outgoing.insert(request_id, span);
-                recorder.give_up(now);
+                recorder.end_timed_out(now);
             }
             Traced::ResponseReceived { request_id, is_refused } => {
                 if let Some(span) = recorder.outgoing.remove(&request_id) {
@@ -252,14 +252,14 @@ impl Tracer {
 }
 
 impl Recorder {
-    fn records(&mut self, given: Option<TraceParent>) -> bool {
+    fn is_sampled_next(&mut self, given: Option<TraceParent>) -> bool {
         if let Some(given) = given {
             return given.is_sampled;
         }
-        self.passed_over += 1;
-        let is_due = self.passed_over >= self.one_in;
+        self.unsampled_count += 1;
+        let is_due = self.unsampled_count >= self.one_in;
         if is_due {
-            self.passed_over = 0;
+            self.unsampled_count = 0;
         }
         is_due
     }
@@ -294,7 +294,7 @@ impl Recorder {
     }
 
     /// Ends the spans of old requests whose responses no longer matter.
-    fn give_up(&mut self, now: Instant) {
+    fn end_timed_out(&mut self, now: Instant) {
         while let Some(oldest) = self.outgoing.first_entry()
             && now.since(oldest.get().began) > RESPONSE_TIMEOUT
         {
@@ -307,6 +307,7 @@ impl Recorder {
 /// Longest time in which a response can arrive.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Most requests of other nodes that are recorded at a time. Guess: more than a node has open.
+/// Further requests get no span here; a higher limit costs memory.
 const RESPONSES_COUNT_MAX: usize = 50_000;
 /// How long a stopping node waits for the collector.
 const END_WITHIN: Duration = Duration::from_secs(1);

@@ -37,13 +37,17 @@ impl WarningLog {
         let current =
             warnings.into_iter().map(|warning| (without_figures(&warning), warning)).collect();
         let earlier = std::mem::replace(&mut self.0, current);
-        [(&earlier, &self.0), (&self.0, &earlier)].map(|(one, other)| {
-            one.iter()
-                .filter(|(key, _)| !other.contains_key(*key))
-                .map(|(_, text)| text.clone())
-                .collect()
-        })
+        [missing_in(&self.0, &earlier), missing_in(&earlier, &self.0)]
     }
+}
+
+/// Returns the texts of the `warnings` that `other` lacks.
+fn missing_in(
+    other: &BTreeMap<String, String>,
+    warnings: &BTreeMap<String, String>,
+) -> Vec<String> {
+    let missing = warnings.iter().filter(|(key, _)| !other.contains_key(*key));
+    missing.map(|(_, text)| text.clone()).collect()
 }
 
 /// Removes the numbers, and the plural endings that change with them. Names such as `n2` stay.

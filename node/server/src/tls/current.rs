@@ -10,14 +10,14 @@ use rustls::sign::CertifiedKey;
 use yasna::models::{GeneralizedTime, UTCTime};
 use yasna::{Tag, decode_der, parse_der};
 
-use super::https_certificate::Followed;
+use super::https_certificate::ReloadingCertificate;
 
 /// Shared by the code that loads certificates, by HTTPS, and by the metrics.
 #[derive(Debug, Default)]
 pub(crate) struct CurrentCertificates {
     node: Mutex<Option<Arc<CertifiedKey>>>,
     /// Set if the certificate for HTTPS comes from files.
-    https: OnceLock<Arc<Followed>>,
+    https: OnceLock<Arc<ReloadingCertificate>>,
 }
 
 impl CurrentCertificates {
@@ -30,7 +30,7 @@ impl CurrentCertificates {
         *self.node.lock().unwrap_or_else(PoisonError::into_inner) = Some(certificate);
     }
 
-    pub(crate) fn follow_https(&self, files: &Arc<Followed>) {
+    pub(crate) fn follow_https(&self, files: &Arc<ReloadingCertificate>) {
         self.https.get_or_init(|| Arc::clone(files));
     }
 

@@ -41,25 +41,27 @@ impl CertificateFiles {
     /// certificate as this node's.
     pub(super) fn read(&self, node: NodeId) -> Result<CertificateBundle, TlsError> {
         let mut chain = certificates(&self.certificate)?;
-        let key =
-            PrivateKeyDer::from_pem_file(&self.key).map_err(|error| wrong(&self.key, error))?;
+        let key = PrivateKeyDer::from_pem_file(&self.key)
+            .map_err(|error| file_error(&self.key, error))?;
         CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider())
-            .map_err(|error| wrong(&self.key, error))?;
+            .map_err(|error| file_error(&self.key, error))?;
 
+        // All CAs of the file are trusted. Each is also tried alone, to find the one that has
+        // issued this certificate, because clients pin that one.
         let mut roots = RootCertStore::empty();
         let mut issuer = None;
-        let mut unfit = Error::NoCertificatesPresented;
+        let mut last_error = Error::NoCertificatesPresented;
         for ca in certificates(&self.ca)? {
             let mut only = RootCertStore::empty();
             only.add(ca.clone())
                 .and_then(|()| roots.add(ca.clone()))
-                .map_err(|error| wrong(&self.ca, error))?;
+                .map_err(|error| file_error(&self.ca, error))?;
             match verify(&chain, Arc::new(only), node) {
                 Ok(()) => issuer = issuer.or(Some(ca)),
-                Err(error) => unfit = error,
+                Err(error) => last_error = error,
             }
         }
-        let issuer = issuer.ok_or_else(|| wrong(&self.certificate, unfit))?;
+        let issuer = issuer.ok_or_else(|| file_error(&self.certificate, last_error))?;
         let pin = pin_of(&issuer);
         // A client that recognizes the cluster by the hash of its CA looks for that CA in the
         // chain.
@@ -84,7 +86,7 @@ fn verify(
     roots: Arc<RootCertStore>,
     node: NodeId,
 ) -> Result<(), Error> {
-    let (own, between) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let (own, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     let now = UnixTime::since_unix_epoch(Duration::from_millis(wall_time().0));
     let fault = |error: rustls::server::VerifierBuilderError| Error::General(error.to_string());
     let by_dialers = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider())
@@ -92,24 +94,24 @@ fn verify(
         .map_err(fault)?;
     for name in names(node) {
         let name = ServerName::try_from(name).expect("hex digits and a constant suffix");
-        by_dialers.verify_server_cert(own, between, &name, &[], now)?;
+        by_dialers.verify_server_cert(own, intermediates, &name, &[], now)?;
     }
-    ShortChains::new(roots)?.verify_client_cert(own, between, now).map(drop)
+    ShortChains::new(roots)?.verify_client_cert(own, intermediates, now).map(drop)
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found =
         CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let found = found.map_err(|error| wrong(path, error))?;
+    let found = found.map_err(|error| file_error(path, error))?;
     if found.is_empty() {
-        Err(wrong(path, "no certificate in it; expected PEM"))
+        Err(file_error(path, "no certificate in it; expected PEM"))
     } else {
         Ok(found)
     }
 }
 
 /// Creates the error for a file.
-pub(crate) fn wrong(path: &Path, reason: impl ToString) -> TlsError {
+pub(crate) fn file_error(path: &Path, reason: impl ToString) -> TlsError {
     TlsError::File { path: path.to_owned(), reason: reason.to_string() }
 }
 

@@ -24,8 +24,8 @@ use super::{TlsError, provider};
 use crate::auth::origins::host;
 use crate::os::clock::wall_time;
 pub use authority::HttpsAuthority;
-pub(crate) use files::Followed;
 pub use files::HttpsFiles;
+pub(crate) use files::ReloadingCertificate;
 
 /// Returns a source of certificates that `authority` issues for the addresses `known`
 /// (`host[:port]`) and `listen`.

@@ -1,7 +1,7 @@
 //! Refuses a chain of certificates that is long or has many paths, before it is verified.
 //!
 //! The verifier tries every path through a chain, and parses all certificates again for each step.
-//! One crafted chain of an unauthenticated client took a minute of the node's thread.
+//! One crafted chain of an unauthenticated client took a minute of processor time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -57,7 +57,9 @@ impl AccessKeyspace {
         proposal.write = Some(Box::new(write));
         let request = DataRequest::ProposeOnce(proposal);
         let response = self.caller.request(None, ClientRequest::Data(request)).await?;
-        let ClientResponse::Decided(outcome) = response else { return Err(Problem::senseless()) };
+        let ClientResponse::Decided(outcome) = response else {
+            return Err(Problem::unexpected_response());
+        };
         outcome.map(drop).map_err(Problem::from)
     }
 
@@ -98,7 +100,7 @@ impl AccessKeyspace {
         let response = caller
             .request(None, ClientRequest::Data(DataRequest::Propose(self.proposal(key, None))))
             .await?;
-        let ClientResponse::Got(got) = response else { return Err(Problem::senseless()) };
+        let ClientResponse::Got(got) = response else { return Err(Problem::unexpected_response()) };
         value_of(&got.object)
     }
 
@@ -134,11 +136,11 @@ impl AccessPage {
             }
             Ok::<_, Problem>(document)
         };
-        caller.beside(bytes, write).await?
+        caller.compute(bytes, write).await?
     }
 }
 
 fn value_of(object: &Bytes) -> Result<Option<Value>, Problem> {
     let object = Object::decode_shared(object).map_err(Problem::damaged)?;
-    Ok(Versioned::of(&object).ok_or_else(Problem::senseless)?.value)
+    Ok(Versioned::of(&object).ok_or_else(Problem::unexpected_response)?.value)
 }

@@ -22,7 +22,7 @@ use super::conditional::{RequestedChange, Terms, parse_idempotency_key};
 use super::operation::{self, JsonMembers, take};
 use super::parameters::WriteParameters;
 use crate::json::minify;
-use crate::json::record::Whole;
+use crate::json::record::RecordDocument;
 use crate::json::reports::Versioning;
 
 /// A transaction whose keyspaces are not looked up yet.
@@ -55,7 +55,7 @@ struct ResultDocument<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    record: Option<Whole<'a>>,
+    record: Option<RecordDocument<'a>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     superseded: bool,
 }
@@ -115,7 +115,7 @@ impl JsonTransaction {
                 let Address { collection, key, .. } = &action.address;
                 let version = result.version;
                 let record = view.as_ref().map(|view| {
-                    Whole::new(collection, key, view, None)
+                    RecordDocument::new(collection, key, view, None)
                         .versioned(Versioning::new(version, None))
                 });
                 let superseded =
@@ -137,7 +137,7 @@ impl JsonTransaction {
         let mut documents = Vec::new();
         for &UnmetAction { index, unmet } in unmet {
             let Some(JsonAction { at, .. }) = self.actions.get(usize::from(index)) else {
-                return Problem::senseless();
+                return Problem::unexpected_response();
             };
             reasons.push(format!("{at}: {unmet}"));
             let mut document = Problem::from(unmet).into_members();

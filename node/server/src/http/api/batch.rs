@@ -33,7 +33,7 @@ use super::conditional::{DoneDocument, RequestedChange, Terms};
 use super::context::SeenContext;
 use super::parameters::{self, ReadParameters, WriteParameters};
 use super::sessions::WriteNumber;
-use super::target::{AddressedObject, FoundRecord, MadeWrite, SentWrite, WriteDocument};
+use super::target::{AddressedObject, FoundRecord, SentWrite, WriteDocument, WriteOutcome};
 use super::{HttpCaller, Problem, accept, context, operation};
 use crate::http::memory::{RequestMemory, no_capacity};
 use crate::http::problem::ProblemDocument;
@@ -63,7 +63,7 @@ struct JsonItem {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum ItemResponse {
-    /// A record can have tens of megabytes, so it is not copied on the node's thread.
+    /// A record can have tens of megabytes, so it is not copied on the connection's thread.
     Read {
         status: u16,
         record: Box<RawValue>,
@@ -110,8 +110,8 @@ struct DoneResult {
     done: DoneDocument,
 }
 
-/// Performs the operations of a batch, up to `AT_ONCE` at the same time. Without a valid token the
-/// whole batch is refused.
+/// Performs the operations of a batch, up to `CONCURRENT_ITEMS_MAX` at the same time. Without a
+/// valid token the whole batch is refused.
 pub(super) async fn run(
     caller: HttpCaller,
     uri: Uri,
@@ -123,8 +123,8 @@ pub(super) async fn run(
     // An item takes two bytes of the body at least.
     let items_bytes = body.len() + BATCH_COUNT_MAX.min(body.len() / 2) * ITEM_BYTES;
     let mut work = account.reserve(items_bytes).ok_or_else(|| no_capacity(&account))?;
-    let items = caller.beside(body.len(), move || read_items(&body)).await??;
-    if !work.grow_to(items_bytes + items.len().min(AT_ONCE) * RUNNING_BYTES) {
+    let items = caller.compute(body.len(), move || read_items(&body)).await??;
+    if !work.grow_to(items_bytes + items.len().min(CONCURRENT_ITEMS_MAX) * RUNNING_BYTES) {
         return Err(no_capacity(&account).into());
     }
 
@@ -145,20 +145,23 @@ impl Batch {
             caller.held.force_text(text_bytes.fetch_add(bytes, Relaxed) + bytes);
             response
         });
-        let responses: Vec<ItemResponse> = iter(responses).buffered(AT_ONCE).collect().await;
-        caller.beside(text_bytes.into_inner(), move || Json(responses).into_response()).await
+        let responses: Vec<ItemResponse> =
+            iter(responses).buffered(CONCURRENT_ITEMS_MAX).collect().await;
+        caller.compute(text_bytes.into_inner(), move || Json(responses).into_response()).await
     }
 
     /// Responds to each item as soon as it is ready. Items that are ready together share a chunk.
     fn stream(self, items: Vec<Result<JsonItem, Problem>>) -> Response {
         let batch = Arc::new(self);
-        let (sender, mut receiver) = mpsc::channel(AT_ONCE);
+        let (sender, mut receiver) = mpsc::channel(CONCURRENT_ITEMS_MAX);
         // The body is not polled while its client does not read. An item that stopped with it could
         // keep a slot from all other clients, so the items have a task of their own.
         spawn_for(batch.caller.client(), Arc::clone(&batch).run_all(items, sender));
 
         let ready = poll_fn(move |cx| receiver.poll_recv(cx));
-        let chunks = ready.ready_chunks(AT_ONCE).then(move |ready| Arc::clone(&batch).chunk(ready));
+        let chunks = ready
+            .ready_chunks(CONCURRENT_ITEMS_MAX)
+            .then(move |ready| Arc::clone(&batch).chunk(ready));
         (STREAM_HEADERS, Body::from_stream(chunks)).into_response()
     }
 
@@ -172,7 +175,7 @@ impl Batch {
             let ready = self.run_alone(index, item).await;
             let _disconnected = sender.send(ready).await;
         };
-        let all = iter(items).enumerate().for_each_concurrent(AT_ONCE, &run);
+        let all = iter(items).enumerate().for_each_concurrent(CONCURRENT_ITEMS_MAX, &run);
         select(pin!(all), pin!(sender.closed())).await;
     }
 
@@ -194,7 +197,7 @@ impl Batch {
         }
 
         let bytes = ready.iter().map(|item| item.response.text_bytes() + INDEX_BYTES).sum();
-        let text = self.caller.beside(bytes, move || lines(&ready, bytes)).await;
+        let text = self.caller.compute(bytes, move || lines(&ready, bytes)).await;
         // The client sees a broken response, and repeats the items without a line.
         let text = text.map_err(|_| io::Error::other("cannot write the results of a batch"))?;
         Ok(held.force_keep(text.into()))
@@ -209,12 +212,12 @@ impl Batch {
     ) -> ItemResponse {
         let response = match item {
             Ok(item) if self.account.has_capacity(1) => {
-                one(caller, &self.writing, item, read_bytes).await
+                run_item(caller, &self.writing, item, read_bytes).await
             }
             Ok(_) => Err(no_capacity(&self.account).into()),
             Err(problem) => Err(problem),
         };
-        response.unwrap_or_else(|problem| raw(&problem.document()))
+        response.unwrap_or_else(|problem| to_response(&problem.document()))
     }
 }
 
@@ -252,8 +255,8 @@ fn read_item(item: &RawValue) -> Result<JsonItem, Problem> {
         .map_err(|error| Problem::request(format!("invalid operation: {error}")))?;
     let mut text = |name| operation::take::<String>(&mut item, name).map_err(Problem::request);
     let at = text("at")?.ok_or_else(|| Problem::request("`at` must name a key"))?;
-    let seen =
-        text("context")?.map_or(Ok(SeenContext::Unsaid), |context| SeenContext::parse(&context))?;
+    let seen = text("context")?
+        .map_or(Ok(SeenContext::Missing), |context| SeenContext::parse(&context))?;
     let session = text("session")?;
 
     let is_get = operation::take::<bool>(&mut item, "get").map_err(Problem::request)? == Some(true);
@@ -262,18 +265,18 @@ fn read_item(item: &RawValue) -> Result<JsonItem, Problem> {
     }
     let numbered = session.map(|session| WriteNumber::parse(&session)).transpose()?;
     let lifetime = item.remove("lifetime");
-    let write =
-        (!is_get).then(|| Ok::<_, String>((Terms::take(&mut item)?, RequestedChange::read(item)?)));
-    Ok(JsonItem {
-        at,
-        seen,
-        numbered,
-        lifetime,
-        write: write.transpose().map_err(Problem::request)?,
-    })
+    let write = if is_get {
+        None
+    } else {
+        let terms = Terms::take(&mut item).map_err(Problem::request)?;
+        let change = RequestedChange::read(item).map_err(Problem::request)?;
+        Some((terms, change))
+    };
+    Ok(JsonItem { at, seen, numbered, lifetime, write })
 }
 
-async fn one(
+/// Performs one read or write. `bytes_count` is the size of the records that share its response.
+async fn run_item(
     caller: &HttpCaller,
     writing: &WriteParameters,
     item: JsonItem,
@@ -292,16 +295,19 @@ async fn one(
         };
         let FoundRecord { record, context, .. } =
             target.read(caller, &reading, seen.into()).await?;
+
+        // An absent key of a keyspace that merges comes with a context, which its next write needs.
         let record = match record {
             Ok(record) => record,
             Err(problem) if target.info.spec.kind.has_versions() => return Err(problem),
             Err(problem) => {
                 let context = context::text(&context);
-                return Ok(raw(&AbsentResult { problem: problem.document(), context }));
+                return Ok(to_response(&AbsentResult { problem: problem.document(), context }));
             }
         };
         let response = ItemResponse::Read { status: OK, record };
-        // Other items may have been read at the same time, so the size is checked again.
+        // Other items may have been read at the same time, so the size is checked again. The first
+        // record may have any size, or it could never be read.
         let before = bytes_count.fetch_add(response.text_bytes(), Relaxed);
         if before > 0 {
             check_capacity(before + response.text_bytes())?;
@@ -310,19 +316,16 @@ async fn one(
         return Ok(response);
     };
 
-    Ok(
-        match target
-            .write(caller, writing, SentWrite { change, terms, seen, numbered, lifetime })
-            .await?
-        {
-            MadeWrite::Merged(written) => raw(&WriteResult {
-                status: OK,
-                written: (&written).into(),
-                context: written.context.to_string(),
-            }),
-            MadeWrite::Decided(done) => raw(&DoneResult { status: OK, done }),
-        },
-    )
+    let sent = SentWrite { change, terms, seen, numbered, lifetime };
+    let response = match target.write(caller, writing, sent).await? {
+        WriteOutcome::Merged(written) => to_response(&WriteResult {
+            status: OK,
+            written: (&written).into(),
+            context: written.context.to_string(),
+        }),
+        WriteOutcome::Decided(done) => to_response(&DoneResult { status: OK, done }),
+    };
+    Ok(response)
 }
 
 fn check_capacity(bytes: usize) -> Result<(), Problem> {
@@ -334,7 +337,7 @@ fn check_capacity(bytes: usize) -> Result<(), Problem> {
     Err(RequestError::Limit { limit: "batch_response".into(), actual, max }.into())
 }
 
-fn raw(response: &impl Serialize) -> ItemResponse {
+fn to_response(response: &impl Serialize) -> ItemResponse {
     ItemResponse::Other(to_raw_value(response).expect("responses have nothing that JSON has not"))
 }
 
@@ -344,8 +347,9 @@ const STREAM_HEADERS: [(&str, &str); 2] =
 /// What a line has beside its response.
 const INDEX_BYTES: usize = r#""index":999,"#.len() + 1;
 const OK: u16 = StatusCode::OK.as_u16();
-/// Most operations of a batch at the same time. Guess: enough to hide their round trips.
-const AT_ONCE: usize = 64;
+/// Most operations of a batch at the same time. Guess: enough to hide their round trips. With fewer
+/// a batch takes longer; each further one reserves `RUNNING_BYTES` of the client's share.
+const CONCURRENT_ITEMS_MAX: usize = 64;
 /// Memory of a decoded item or its error, without the parts of the body that it keeps.
 const ITEM_BYTES: usize = size_of::<Result<JsonItem, Problem>>() + 256;
 /// Memory of an item while it runs: its future, and its messages to the node.

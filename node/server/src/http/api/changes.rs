@@ -51,7 +51,7 @@ struct ChangeStream {
     opening: &'static str,
     /// `None` before the first id.
     last_id: Option<SentId>,
-    /// See `Site::keyspace_streams`.
+    /// See `RouteState::keyspace_streams`.
     _counted: Option<Arc<()>>,
     /// The memory of the position and of the requests in flight.
     _memory: Reservation,
@@ -115,8 +115,8 @@ pub(super) async fn watch(
     if is_whole {
         WatchDemand { count, is_new }.check(&account, (Arc::strong_count(streams) - 1) * count)?;
     }
-    // The limit of watches bounds this memory. A refusal would hit a client whose other streams
-    // just list their content.
+    // This memory is counted but never refused, because the limit on watches bounds it. A client's
+    // share may be full only for a moment, while its other streams list their initial content.
     let mut memory = account.reservation();
     memory.set(
         count * REQUEST_BYTES + POSITION_COPIES_COUNT * codec::encode(watcher.position()).len(),
@@ -133,25 +133,23 @@ pub(super) async fn watch(
     };
     let texts = unfold(Some(stream), async |stream| {
         let mut stream = stream?;
-        Some(
-            match stream
-                .next_text()
-                .await
-                .and_then(|text| Ok(stream.caller.held.keep(text.into())?))
-            {
-                Ok(text) => (text, Some(stream)),
-                Err(problem) => {
-                    (format!("event: error\ndata: {}\n\n", json!(problem.document())).into(), None)
-                }
-            },
-        )
+        let text = stream.next_text().await;
+        let counted = text.and_then(|text| Ok(stream.caller.held.keep(text.into())?));
+        match counted {
+            Ok(text) => Some((text, Some(stream))),
+            // An error is the last event of the stream.
+            Err(problem) => {
+                let text = format!("event: error\ndata: {}\n\n", json!(problem.document()));
+                Some((text.into(), None))
+            }
+        }
     });
     Ok((HEADERS, Body::from_stream(with_heartbeats(texts).map(Ok::<_, Infallible>)))
         .into_response())
 }
 
-/// Refuses a watch that cannot succeed. Errors that may pass are left to the stream, because a
-/// browser reconnects only after that.
+/// Refuses a watch that cannot succeed. Temporary errors are left to the stream: a browser's
+/// `EventSource` reconnects after a stream has ended, but not after an error status.
 async fn check(caller: &HttpCaller, watch: Watch, is_new: bool) -> Result<(), Problem> {
     let error = caller
         .request_raw(Some(CHECK_MS), ClientRequest::Data(DataRequest::Watch(watch)))
@@ -211,8 +209,8 @@ impl ChangeStream {
         let (events, positions): (Vec<_>, Vec<_>) = page.into_iter().unzip();
         let count = events.len();
         let plain = self.write_events(events).await?;
-        // The next events may find no capacity and end the stream. A browser must not get a large
-        // text again then.
+        // A large text ends with a whole id. If the stream then ends for lack of memory, a browser
+        // continues from that id, and does not get the text again.
         let needs_id = plain.len() >= LARGE_TEXT_BYTES;
 
         let mut text = String::with_capacity(plain.len() + count * EDIT_BYTES);
@@ -233,7 +231,8 @@ impl ChangeStream {
         Ok(text)
     }
 
-    /// Returns the line with the whole position. `within` is that of a part in its response.
+    /// Returns the line with the whole position. `within` is set for an event in the middle of a
+    /// response: it says how far that part of the watch has come.
     async fn id_line(&mut self, within: Option<PartPosition>) -> Result<String, Problem> {
         let mut position = self.watcher.position().clone();
         if let Some(within) = within {
@@ -244,7 +243,7 @@ impl ChangeStream {
         let (id, position) = if bytes <= SHORT_POSITION_BYTES {
             write()
         } else {
-            self.caller.beside(bytes, write).await?
+            self.caller.compute(bytes, write).await?
         };
 
         let editor = PositionEditor::new(position.clone(), id.len());
@@ -269,7 +268,7 @@ impl ChangeStream {
             } else {
                 let write = move |event: &WatchEvent| text_of(spec, now, event);
                 self.caller
-                    .beside(bytes, move || texts.find_or_write(now, &events, write))
+                    .compute(bytes, move || texts.find_or_write(now, &events, write))
                     .await??
             };
             self.caller.held.count_text(text.len() + piece.len())?;
@@ -345,7 +344,9 @@ const EDIT_BYTES: usize = 80;
 const LARGE_TEXT_BYTES: usize = 1 << 20;
 /// Writing a position of this length takes less time than waiting for a turn.
 const SHORT_POSITION_BYTES: usize = 512;
-/// Memory of a stream's request in flight, beside what the coordinator counts for it. Guess.
+/// Memory of a stream's request in flight, beside what the coordinator counts for it. Guess. If it
+/// is too low, streams use memory that no limit sees; if too high, they take it from the client's
+/// other requests.
 const REQUEST_BYTES: usize = 1 << 10;
 /// A position is in the stream, in its requests, in its last id, and in the editor.
 const POSITION_COPIES_COUNT: usize = 4;

@@ -17,7 +17,9 @@ use crate::json::reports::{self, ExplainedKey, RegionsDocument};
 
 pub(super) async fn status(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let response = caller.request(None, ClientRequest::Cluster(ClusterRequest::Status)).await?;
-    let ClientResponse::Status(status) = response else { return Err(Problem::senseless()) };
+    let ClientResponse::Status(status) = response else {
+        return Err(Problem::unexpected_response());
+    };
     Ok(Json(reports::status(&status)))
 }
 
@@ -26,13 +28,17 @@ pub(super) async fn members(caller: HttpCaller) -> Result<Json<Value>, Problem> 
     let response = caller
         .request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::MemberViews))
         .await?;
-    let ClientResponse::MemberViews(views) = response else { return Err(Problem::senseless()) };
+    let ClientResponse::MemberViews(views) = response else {
+        return Err(Problem::unexpected_response());
+    };
     Ok(Json(reports::views(&views)))
 }
 
 pub(super) async fn layouts(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let response = caller.request(None, ClientRequest::Cluster(ClusterRequest::Layouts)).await?;
-    let ClientResponse::Layouts(layouts) = response else { return Err(Problem::senseless()) };
+    let ClientResponse::Layouts(layouts) = response else {
+        return Err(Problem::unexpected_response());
+    };
     let mut document = reports::layouts(&layouts);
     document["transfer"] = json!(reports::total_progress(&views(&caller).await?));
     Ok(Json(document))
@@ -42,9 +48,13 @@ pub(super) async fn regions(caller: HttpCaller) -> Result<Json<RegionsDocument>,
     let response = caller
         .request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Regions(None)))
         .await?;
-    let ClientResponse::Regions(views) = response else { return Err(Problem::senseless()) };
+    let ClientResponse::Regions(views) = response else {
+        return Err(Problem::unexpected_response());
+    };
     let response = caller.request(None, ClientRequest::Cluster(ClusterRequest::Layouts)).await?;
-    let ClientResponse::Layouts(layouts) = response else { return Err(Problem::senseless()) };
+    let ClientResponse::Layouts(layouts) = response else {
+        return Err(Problem::unexpected_response());
+    };
     Ok(Json(RegionsDocument::new(views, &layouts)))
 }
 
@@ -55,7 +65,9 @@ pub(super) async fn repair(caller: HttpCaller) -> Result<Json<Value>, Problem> {
 pub(super) async fn totals(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let views = views(&caller).await?;
     let response = caller.request(None, ClientRequest::Keyspace(KeyspaceRequest::List)).await?;
-    let ClientResponse::Keyspaces(keyspaces) = response else { return Err(Problem::senseless()) };
+    let ClientResponse::Keyspaces(keyspaces) = response else {
+        return Err(Problem::unexpected_response());
+    };
     Ok(Json(reports::totals(&views, &keyspaces)))
 }
 
@@ -71,12 +83,21 @@ pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Probl
     });
     let largest = metrics.largest.iter().map(|(keyspace, one)| {
         let name = Name::of(&one.collection);
-        json!({ "keyspace": keyspace, "collection": name, "keys": one.rows_count, "bytes": one.bytes })
+        json!({
+            "keyspace": keyspace,
+            "collection": name,
+            "keys": one.rows_count,
+            "bytes": one.bytes,
+        })
     });
     let keyspaces = metrics.keyspaces.iter().map(|(keyspace, counts)| {
         let RowCounts { live, tombstones, expired, hints, bytes, .. } = counts;
         json!({
-            "keyspace": keyspace, "live": live, "tombstones": tombstones, "expired": expired, "hints": hints,
+            "keyspace": keyspace,
+            "live": live,
+            "tombstones": tombstones,
+            "expired": expired,
+            "hints": hints,
             "bytes": bytes,
         })
     });
@@ -97,7 +118,9 @@ pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Pr
     let response = caller
         .request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place }))
         .await?;
-    let ClientResponse::Explained(explanation) = response else { return Err(Problem::senseless()) };
+    let ClientResponse::Explained(explanation) = response else {
+        return Err(Problem::unexpected_response());
+    };
     // A caller that can read the key may lack the right to see pending handoffs between nodes.
     let repair =
         if caller.has(Right::Read) { views(&caller).await.unwrap_or_default() } else { Vec::new() };
@@ -108,13 +131,17 @@ pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Pr
     };
     // The size of the explanation does not show how many writes must be compared, so it always runs
     // on another thread.
-    caller.beside(usize::MAX, document).await?.map_err(Problem::damaged)
+    caller.compute(usize::MAX, document).await?.map_err(Problem::damaged)
 }
 
 async fn views(caller: &HttpCaller) -> Result<Vec<RepairView>, Problem> {
     let response =
         caller.request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Repair)).await?;
-    if let ClientResponse::Repair(views) = response { Ok(views) } else { Err(Problem::senseless()) }
+    if let ClientResponse::Repair(views) = response {
+        Ok(views)
+    } else {
+        Err(Problem::unexpected_response())
+    }
 }
 
 /// How long other nodes can take to respond, in ms. Later ones are shown without a response.

@@ -99,7 +99,7 @@ pub(super) async fn list(
         names_bytes += counted.iter().map(|size| size.name.len()).sum::<usize>();
         all.collections.extend(counted.iter().map(CollectionDocument::from));
     }
-    caller.beside(names_bytes, move || Json(all).into_response()).await
+    caller.compute(names_bytes, move || Json(all).into_response()).await
 }
 
 async fn list_sorted(
@@ -129,6 +129,9 @@ async fn list_sorted(
         };
         let page = page(caller, info, None, None, DataRequest::Scan(scan)).await?;
         complete &= page.complete;
+
+        // Only names are wanted, so the next scan skips the rest of the last collection. The
+        // listing ends at the first name beyond the prefix.
         cursor = match page.rows.last().filter(|_| page.cursor.is_some()) {
             Some(last) => {
                 last.collection.starts_with(&prefix).then(|| Scan::cursor_after(&last.collection))
@@ -158,7 +161,7 @@ async fn list_sorted(
         complete,
     };
     let names_bytes = names.iter().map(Bytes::len).sum();
-    caller.beside(names_bytes, move || Json(all).into_response()).await
+    caller.compute(names_bytes, move || Json(all).into_response()).await
 }
 
 /// Returns the position at which a request begins.
@@ -178,7 +181,8 @@ fn listing_of(parameters: CollectionsParameters) -> Result<CollectionListing, Pr
 /// Collections of a page, if the request sets no limit.
 const COLLECTIONS_COUNT: u32 = 100;
 /// Keys of one scan of a sorted listing. Guess: they cost little beside the search of all
-/// partitions.
+/// partitions. With fewer, small collections need more scans; with more, large ones have more keys
+/// read in vain.
 const SKIPPING_ROWS_COUNT: u32 = 32;
 /// The pages that a request has read count in its client's share until it is served.
 const READ_BYTES_MAX: usize = 4 << 20;

@@ -28,7 +28,8 @@ use super::parameters::WriteParameters;
 use super::{AddressedObject, HttpCaller, Problem};
 use crate::json::minify;
 
-/// What a write says beside its change.
+/// The terms under which a write to a consistent keyspace is made: its condition, the fencing token
+/// of a lock, and the key that makes a retry count once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Terms {
     pub(super) condition: Option<Condition>,
@@ -217,12 +218,14 @@ impl AddressedObject {
             return Err(Problem::request("a consistent keyspace takes neither `w` nor `quorum`"));
         }
 
+        // `next` takes a block of numbers by an addition, whose result is the last of them. The
+        // client gets the first.
         let block_rest =
             if let RequestedChange::Next(count) = change { i64::from(count.get()) - 1 } else { 0 };
         let text_bytes =
             if let RequestedChange::Document(write) = &change { write.split_bytes() } else { 0 };
         let mut change =
-            caller.beside(text_bytes, move || change.conditional(terms.condition)).await??;
+            caller.compute(text_bytes, move || change.conditional(terms.condition)).await??;
         let expiry = writing.expiry(caller.now())?;
         if expiry.is_some() && !change.can_expire() {
             return Err(Problem::request(
@@ -231,6 +234,9 @@ impl AddressedObject {
         }
         change.expire_by_default(expiry);
         let is_acquire = matches!(change, Change::Acquire { .. });
+
+        // Without a key from the client, the node provides one. Its slot is held until the
+        // response.
         let own_slot;
         let idempotency_key = if let Some(given) = terms.idempotency_key {
             given
@@ -252,7 +258,9 @@ impl AddressedObject {
         };
         let response =
             caller.request(writing.timeout_ms, ClientRequest::Data(propose(proposal))).await?;
-        let ClientResponse::Decided(outcome) = response else { return Err(Problem::senseless()) };
+        let ClientResponse::Decided(outcome) = response else {
+            return Err(Problem::unexpected_response());
+        };
         let Done { version, number } = outcome?;
         let value = number.map(|last| last.saturating_sub(block_rest));
         Ok(DoneDocument { version, value, fence: is_acquire.then_some(version) })
@@ -297,6 +305,7 @@ impl From<Unmet> for Problem {
 /// Returns the response to a read whose conditions do not hold for the key's `version`; `None` if
 /// they hold.
 pub(super) fn unmet_read(headers: &HeaderMap, version: Option<Version>) -> Option<Response> {
+    // Returns whether a header names this version; `None` if the request lacks the header.
     let matches = |name| {
         let mut tags = headers
             .get_all(name)

@@ -14,7 +14,7 @@ use super::Problem;
 /// What a client has seen of the key, according to its request.
 pub(super) enum SeenContext {
     /// The request does not say.
-    Unsaid,
+    Missing,
     /// `none`: the client has not read the key.
     Nothing,
     /// The context of an earlier response.
@@ -26,7 +26,7 @@ impl SeenContext {
     pub(super) fn read(headers: &HeaderMap) -> Result<Self, Problem> {
         headers
             .get(&CONTEXT)
-            .map_or(Ok(Self::Unsaid), |value| Self::parse(value.to_str().unwrap_or_default()))
+            .map_or(Ok(Self::Missing), |value| Self::parse(value.to_str().unwrap_or_default()))
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, Problem> {
@@ -42,10 +42,10 @@ impl SeenContext {
 impl SeenContext {
     /// Checks that a write of a whole value says what the client has seen, if the keyspace keeps
     /// siblings. Otherwise the node could not know which siblings the new value replaces.
-    pub(super) fn is_said(&self, kind: KeyspaceKind) -> Result<(), Problem> {
+    pub(super) fn check_given(&self, kind: KeyspaceKind) -> Result<(), Problem> {
         match kind {
             KeyspaceKind::Merging { conflict: Conflict::Siblings, .. }
-                if matches!(self, Self::Unsaid) =>
+                if matches!(self, Self::Missing) =>
             {
                 Err(Problem::context_required())
             }
@@ -55,7 +55,7 @@ impl SeenContext {
 
     /// Adapts an operation to what the client has seen: a new value replaces the values seen and
     /// becomes a sibling of all others, and a delete removes the values seen.
-    pub(super) fn settle(
+    pub(super) fn adapt(
         &self,
         operation: Operation,
         conflict: Conflict,
@@ -63,20 +63,20 @@ impl SeenContext {
         if let Operation::MapUpdate { field, operation } = operation {
             return Ok(Operation::MapUpdate {
                 field,
-                operation: Box::new(self.settle(*operation, conflict)?),
+                operation: Box::new(self.adapt(*operation, conflict)?),
             });
         }
         let removes = matches!(operation, Operation::Delete | Operation::MapRemove { .. });
         match (self, conflict, operation) {
-            (Self::Unsaid, Conflict::Siblings, _) if removes => {
+            (Self::Missing, Conflict::Siblings, _) if removes => {
                 Err(Problem::context_required_to_delete())
             }
             (
-                Self::Unsaid | Self::Nothing,
+                Self::Missing | Self::Nothing,
                 Conflict::Lww | Conflict::DeleteWins,
                 Operation::Replace { value },
             ) => Ok(Operation::Put { value }),
-            (Self::Unsaid | Self::Nothing, Conflict::Siblings, Operation::Replace { value }) => {
+            (Self::Missing | Self::Nothing, Conflict::Siblings, Operation::Replace { value }) => {
                 Ok(Operation::AddSibling { value })
             }
             (_, _, operation) => Ok(operation),
@@ -87,7 +87,7 @@ impl SeenContext {
 impl From<SeenContext> for Option<EncodedContext> {
     fn from(seen: SeenContext) -> Self {
         match seen {
-            SeenContext::Unsaid | SeenContext::Nothing => None,
+            SeenContext::Missing | SeenContext::Nothing => None,
             SeenContext::This(context) => Some(context),
         }
     }

@@ -21,7 +21,7 @@ use shoal_protocol::object::{
 use super::conditional::{NOT_CONSISTENT, RequestedChange};
 use super::operation::{self, JsonMembers};
 use super::parameters::{self, WriteParameters};
-use super::target::{AddressedObject, MadeWrite};
+use super::target::{AddressedObject, WriteOutcome};
 use super::{HttpCaller, Problem, path, sent_write, value};
 use crate::http::memory::no_capacity;
 use crate::json::{minify, record};
@@ -52,7 +52,7 @@ pub(super) async fn patch(
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<MadeWrite, Problem> {
+) -> Result<WriteOutcome, Problem> {
     let writing: WriteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, &path(&uri)).await?;
     let content_type = value::content_type(&headers)?;
@@ -142,7 +142,7 @@ impl DocumentWrite {
         }
         let text_bytes = self.json.bytes.len();
         let operation =
-            Operation::Patch(caller.beside(text_bytes, move || self.to_patch()).await??);
+            Operation::Patch(caller.compute(text_bytes, move || self.to_patch()).await??);
 
         let grown_bytes = operation.bytes_count().saturating_sub(text_bytes);
         if grown_bytes <= UNCOUNTED_BYTES_MAX {

@@ -83,7 +83,7 @@ pub(super) async fn list(caller: HttpCaller, uri: Uri) -> Result<Json<Value>, Pr
 
 async fn mine(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let GroupResponse::Mine(mine) = send(&caller, GroupRequest::Mine).await? else {
-        return Err(Problem::senseless());
+        return Err(Problem::unexpected_response());
     };
     me::refresh_profile(&caller);
     let groups: Vec<_> = mine.groups.iter().map(group::membership).collect();
@@ -100,7 +100,9 @@ pub(super) async fn create(caller: HttpCaller, body: Bytes) -> Result<Response, 
 pub(super) async fn show(caller: HttpCaller, uri: Uri) -> Result<Json<Value>, Problem> {
     let id = group_in(&uri)?;
     let response = send(&caller, GroupRequest::Show { group: id }).await?;
-    let GroupResponse::Shown { group, role } = response else { return Err(Problem::senseless()) };
+    let GroupResponse::Shown { group, role } = response else {
+        return Err(Problem::unexpected_response());
+    };
     Ok(Json(group::document(id, &group, role.as_deref())))
 }
 
@@ -215,7 +217,7 @@ async fn send(caller: &HttpCaller, request: GroupRequest) -> Result<GroupRespons
     if let ClientResponse::Group(response) = response {
         Ok(*response)
     } else {
-        Err(Problem::senseless())
+        Err(Problem::unexpected_response())
     }
 }
 

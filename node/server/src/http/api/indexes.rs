@@ -108,5 +108,9 @@ async fn send(
 ) -> Result<Vec<IndexInfo>, Problem> {
     let request = KeyspaceRequest::Indexes { name: keyspaces::named(keyspace.into())?, request };
     let response = caller.request(None, ClientRequest::Keyspace(request)).await?;
-    if let ClientResponse::Indexes(all) = response { Ok(all) } else { Err(Problem::senseless()) }
+    if let ClientResponse::Indexes(all) = response {
+        Ok(all)
+    } else {
+        Err(Problem::unexpected_response())
+    }
 }

@@ -41,7 +41,9 @@ pub(super) fn check_layout(info: &KeyspaceInfo, has_collection: bool) -> Result<
 
 pub(super) async fn list(caller: HttpCaller) -> Result<Response, Problem> {
     let response = caller.request(None, ClientRequest::Keyspace(KeyspaceRequest::List)).await?;
-    let ClientResponse::Keyspaces(all) = response else { return Err(Problem::senseless()) };
+    let ClientResponse::Keyspaces(all) = response else {
+        return Err(Problem::unexpected_response());
+    };
     Ok(Json(all.iter().map(KeyspaceDocument::from).collect::<Vec<_>>()).into_response())
 }
 
@@ -81,7 +83,7 @@ pub(super) async fn drop_one(
 
 /// Reads the settings of a keyspace or an index. An error calls that `subject`.
 pub(super) fn settings<T: DeserializeOwned>(body: &[u8], subject: &str) -> Result<T, Problem> {
-    // The body is parsed on the node's thread, before the caller's rights are checked.
+    // The body is parsed on the connection's thread, before the caller's rights are checked.
     if body.len() > SETTINGS_BYTES_MAX as usize {
         return Err(frame_limit(body.len() as u64, SETTINGS_BYTES_MAX).into());
     }
@@ -93,7 +95,7 @@ pub(super) fn settings<T: DeserializeOwned>(body: &[u8], subject: &str) -> Resul
 
 async fn one(caller: &HttpCaller, request: ClientRequest) -> Result<KeyspaceInfo, Problem> {
     let ClientResponse::Keyspace(info) = caller.request(None, request).await? else {
-        return Err(Problem::senseless());
+        return Err(Problem::unexpected_response());
     };
     Ok(info)
 }

@@ -19,7 +19,7 @@ use super::accept::prefers_events;
 use super::parameters::{self, ListParameters, Representation, WatchParameters};
 use super::{CONTEXT, HttpCaller, JSON, Problem, changes, keyspaces, path};
 use crate::json::document::DocumentRow;
-use crate::json::record::Whole;
+use crate::json::record::RecordDocument;
 use crate::json::reports::{Versioning, is_weak};
 use crate::limits::time_shares::step;
 
@@ -116,7 +116,7 @@ pub(super) async fn page(
     request: DataRequest,
 ) -> Result<Page, Problem> {
     let response = caller.request(timeout_ms, ClientRequest::Data(request)).await?;
-    let ClientResponse::Page(page) = response else { return Err(Problem::senseless()) };
+    let ClientResponse::Page(page) = response else { return Err(Problem::unexpected_response()) };
     Ok(Page { complete: page.complete && !is_weak(r, info.spec.class), ..page })
 }
 
@@ -140,7 +140,7 @@ pub(super) async fn respond(
         let bytes = rows.iter().map(row_bytes).sum();
         let now = caller.now();
         let write = move || records_of(spec, representation, now, &rows);
-        let records = caller.beside(bytes, write).await??;
+        let records = caller.compute(bytes, write).await??;
         let records_bytes = records.iter().map(String::len).sum::<usize>();
         caller.held.count_text(text.len() + records_bytes)?;
         // Copying a large record takes more than a client's quantum.
@@ -228,7 +228,8 @@ pub(super) fn record_of(
         (Representation::Document | Representation::Record, skim) => {
             let (lifetime, view) =
                 skim.map_or((None, View::Absent), |skim| (skim.lifetime, skim.into_view()));
-            let record = Whole::new(collection, key, &view, context).expiring(&view, lifetime);
+            let record =
+                RecordDocument::new(collection, key, &view, context).expiring(&view, lifetime);
             serde_json::to_writer(&mut text, &record)
         }
     };
@@ -239,7 +240,7 @@ pub(super) fn record_of(
 /// Does the same for a row of a consistent keyspace, whose ledger has the version and the expiry.
 fn versioned_record(representation: Representation, row: &Row) -> Result<Option<String>, Problem> {
     let object = Object::decode_shared(&row.object).map_err(Problem::damaged)?;
-    let state = Versioned::of(&object).ok_or_else(Problem::senseless)?;
+    let state = Versioned::of(&object).ok_or_else(Problem::unexpected_response)?;
     let Some(value) = state.expiring_value() else { return Ok(None) };
 
     let view = View::Register { values: vec![value] };
@@ -254,7 +255,7 @@ fn versioned_record(representation: Representation, row: &Row) -> Result<Option<
                 .versioned(versioning),
         ),
         Representation::Record => serde_json::to_string(
-            &Whole::new(collection, key, &view, context)
+            &RecordDocument::new(collection, key, &view, context)
                 .expiring(&view, None)
                 .versioned(versioning),
         ),

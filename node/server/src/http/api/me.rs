@@ -31,7 +31,7 @@ pub(in crate::http) struct RecentProfiles {
 
 pub(super) async fn show(caller: HttpCaller) -> Result<Response, Problem> {
     let response = caller.request(None, ClientRequest::Access(AccessRequest::Caller)).await?;
-    let ClientResponse::Caller(info) = response else { return Err(Problem::senseless()) };
+    let ClientResponse::Caller(info) = response else { return Err(Problem::unexpected_response()) };
     refresh_profile(&caller);
     Ok(([(CACHE_CONTROL, "no-store")], Json(reports::caller(&info))).into_response())
 }
@@ -42,7 +42,7 @@ pub(super) fn refresh_profile(caller: &HttpCaller) {
     let Some(user) = caller.principal().and_then(|principal| principal.rights.user()) else {
         return;
     };
-    let Some(node) = caller.with_all_rights() else { return };
+    let Some(privileged) = caller.with_all_rights() else { return };
     let id = user.id;
     let profile = Profile::from(user.clone());
     let mut hasher = DefaultHasher::new();
@@ -51,8 +51,8 @@ pub(super) fn refresh_profile(caller: &HttpCaller) {
 
     if lock(&caller.site.profiles).begin(Instant::now(), id, hash) {
         tokio::spawn(async move {
-            let stored = store(&node, id, &profile).await.map_err(Problem::into_detail);
-            lock(&node.site.profiles).end(id, stored.is_ok().then_some(hash));
+            let stored = store(&privileged, id, &profile).await.map_err(Problem::into_detail);
+            lock(&privileged.site.profiles).end(id, stored.is_ok().then_some(hash));
             if let Err(error) = stored {
                 tracing::debug!(%error, "cannot store the profile of a user");
             }
@@ -60,8 +60,8 @@ pub(super) fn refresh_profile(caller: &HttpCaller) {
     }
 }
 
-async fn store(node: &HttpCaller, id: UserId, profile: &Profile) -> Result<(), Problem> {
-    let access = AccessKeyspace::open(node).await?;
+async fn store(privileged: &HttpCaller, id: UserId, profile: &Profile) -> Result<(), Problem> {
+    let access = AccessKeyspace::open(privileged).await?;
     if access.profile(id).await? == *profile {
         return Ok(());
     }
@@ -104,7 +104,8 @@ impl RecentProfiles {
 const EQUAL_AFTER: Duration = Duration::from_secs(3_600);
 /// Least time between two writes for one user, who can have tokens with different names.
 const CHANGED_AFTER: Duration = Duration::from_secs(10);
-/// Most comparisons at a time. A user beyond that is compared at a later request. Guess.
+/// Most comparisons at a time. A user beyond that is compared at a later request. Guess. More would
+/// add load when many users log in at once; with fewer, their profiles are stored later.
 const IN_FLIGHT_COUNT_MAX: usize = 32;
 /// Most users that a node remembers, with about 100 bytes each. A forgotten one costs one more
 /// read.

@@ -42,14 +42,14 @@ pub(super) fn members(text: &[u8]) -> serde_json::Result<JsonMembers> {
 
         fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<JsonMembers, A::Error> {
             let mut members = JsonMembers::new();
-            while let Some((name, about)) = map.next_entry::<String, _>()? {
+            while let Some((name, argument)) = map.next_entry::<String, _>()? {
                 if members.contains_key(&name) {
                     return Err(A::Error::custom(format!("duplicate member `{name}`")));
                 }
                 if members.len() == MEMBERS_MAX {
                     return Err(A::Error::custom(format!("more than {MEMBERS_MAX} members")));
                 }
-                members.insert(name, about);
+                members.insert(name, argument);
             }
             Ok(members)
         }
@@ -118,10 +118,10 @@ fn part(mut members: JsonMembers) -> Result<(Path, Operation), String> {
 
     let path = take::<Vec<String>>(&mut members, "path")?.unwrap_or_default();
     let mut members = members.into_iter();
-    let (Some((name, about)), None) = (members.next(), members.next()) else {
+    let (Some((name, argument)), None) = (members.next(), members.next()) else {
         return Err("an operation has one member, and optionally `path`".into());
     };
-    Ok((path, named(&name, &about)?))
+    Ok((path, operation_named(&name, &argument)?))
 }
 
 /// Removes a member and decodes it; `None` if it is missing.
@@ -132,25 +132,31 @@ pub(super) fn take<T: DeserializeOwned>(
     members: &mut JsonMembers,
     name: &str,
 ) -> Result<Option<T>, String> {
-    members.remove(name).map(|about| one(name, &about)).transpose()
+    members.remove(name).map(|argument| decode_member(name, &argument)).transpose()
 }
 
-fn named(name: &str, about: &RawValue) -> Result<Operation, String> {
+fn operation_named(name: &str, argument: &RawValue) -> Result<Operation, String> {
     let value = || {
-        minify::compact(about.get()).map(Value::json).map_err(|error| format!("{name}: {error}"))
+        minify::compact(argument.get()).map(Value::json).map_err(|error| format!("{name}: {error}"))
     };
     let only = |operation: Operation| {
-        if one(name, about)? { Ok(operation) } else { Err(format!("{name}: must be `true`")) }
+        if decode_member(name, argument)? {
+            Ok(operation)
+        } else {
+            Err(format!("{name}: must be `true`"))
+        }
     };
     let unknown =
         || format!("unknown operation `{name}`; use {}, or PUT for any value", names().join(", "));
     Ok(match OperationKind::from_http_name(name).ok_or_else(unknown)? {
-        OperationKind::CounterAdd => Operation::CounterAdd { by: one(name, about)? },
+        OperationKind::CounterAdd => Operation::CounterAdd { by: decode_member(name, argument)? },
         OperationKind::CounterReset => only(Operation::CounterReset)?,
-        OperationKind::SetAdd => Operation::SetAdd { element: element(name, about)? },
-        OperationKind::SetRemove => Operation::SetRemove { element: element(name, about)? },
+        OperationKind::SetAdd => Operation::SetAdd { element: element(name, argument)? },
+        OperationKind::SetRemove => Operation::SetRemove { element: element(name, argument)? },
         OperationKind::SetClear => only(Operation::SetClear)?,
-        OperationKind::Enable | OperationKind::Disable if one(name, about)? => Operation::Enable,
+        OperationKind::Enable | OperationKind::Disable if decode_member(name, argument)? => {
+            Operation::Enable
+        }
         OperationKind::Enable | OperationKind::Disable => Operation::Disable,
         OperationKind::Put | OperationKind::Replace => Operation::Replace { value: value()? },
         OperationKind::AddSibling => Operation::AddSibling { value: value()? },
@@ -161,26 +167,26 @@ fn named(name: &str, about: &RawValue) -> Result<Operation, String> {
     })
 }
 
-fn one<T: DeserializeOwned>(name: &str, about: &RawValue) -> Result<T, String> {
-    serde_json::from_str(about.get()).map_err(|error| format!("{name}: {}", reason_of(&error)))
+fn decode_member<T: DeserializeOwned>(name: &str, argument: &RawValue) -> Result<T, String> {
+    serde_json::from_str(argument.get()).map_err(|error| format!("{name}: {}", reason_of(&error)))
 }
 
 /// Reads an element by its first character. An untagged enum would first build a tree of any
 /// argument.
-fn element(name: &str, about: &RawValue) -> Result<Element, String> {
+fn element(name: &str, argument: &RawValue) -> Result<Element, String> {
     #[derive(Deserialize)]
     struct RawElement {
         base64: String,
     }
     let wrong = |_| format!("{name}: use a string, a whole number or {{\"base64\": ...}}");
-    match about.get().as_bytes().first() {
-        Some(b'"') => one(name, about).map(Element::Text).map_err(wrong),
+    match argument.get().as_bytes().first() {
+        Some(b'"') => decode_member(name, argument).map(Element::Text).map_err(wrong),
         Some(b'{') => {
-            let RawElement { base64 } = one(name, about).map_err(wrong)?;
+            let RawElement { base64 } = decode_member(name, argument).map_err(wrong)?;
             let bytes = STANDARD.decode(base64).map_err(|error| format!("{name}: {error}"))?;
             Ok(Element::Bytes(bytes.into()))
         }
-        Some(_) | None => one(name, about).map(Element::Int).map_err(wrong),
+        Some(_) | None => decode_member(name, argument).map(Element::Int).map_err(wrong),
     }
 }
 

@@ -28,7 +28,7 @@ pub(super) async fn show(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let policy = current(&caller).await?;
     let bytes = policy.to_json().len();
     caller
-        .beside(bytes, move || {
+        .compute(bytes, move || {
             Json(json!({ "policy": policy.file(), "warnings": policy.warnings() }))
         })
         .await
@@ -55,12 +55,12 @@ pub(super) async fn check(caller: HttpCaller, body: Bytes) -> Result<Json<Value>
         None => None,
     };
     let explain = move || Json(json!({ "verdicts": check.verdicts(row.as_ref()), "notes": notes }));
-    caller.beside(policy.to_json().len(), explain).await
+    caller.compute(policy.to_json().len(), explain).await
 }
 
 /// Returns the policy of this node. The caller needs `read:*`.
 pub(super) async fn current(caller: &HttpCaller) -> Result<Policy, Problem> {
     let response = caller.request(None, ClientRequest::Access(AccessRequest::Policy)).await?;
-    let ClientResponse::Policy(text) = response else { return Err(Problem::senseless()) };
-    caller.beside(text.len(), move || Policy::from_json(&text)).await?.map_err(Problem::damaged)
+    let ClientResponse::Policy(text) = response else { return Err(Problem::unexpected_response()) };
+    caller.compute(text.len(), move || Policy::from_json(&text)).await?.map_err(Problem::damaged)
 }

@@ -23,7 +23,7 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
     let QueryParameters { below, r, level, timeout_ms } = parameters::read(&uri)?;
     let (info, scope) = listing::scope(&caller, &uri, below).await?;
     let QueryForm { query, limit, cursor, from, to, prefix, count } =
-        caller.beside(body.len(), move || read(&body)).await??;
+        caller.compute(body.len(), move || read(&body)).await??;
 
     let cursor = cursor.map(|text| text.parse::<Cursor>()).transpose();
     let cursor = cursor.map_err(|_| {
@@ -63,7 +63,7 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
         let bytes = page.rows.iter().map(listing::row_bytes).sum();
         let rows = page.rows;
         let rows =
-            caller.beside(bytes, move || selected_json(&rows).map_err(Problem::damaged)).await??;
+            caller.compute(bytes, move || selected_json(&rows).map_err(Problem::damaged)).await??;
         caller.held.count_text(rows.len())?;
         format!(r#"{{"rows":{rows},{rest}}}"#)
     };

@@ -38,6 +38,6 @@ async fn send(caller: &HttpCaller, request: QuotaRequest) -> Result<Json<Value>,
     if let ClientResponse::Quotas(all) = response {
         Ok(Json(json!({ "quotas": all })))
     } else {
-        Err(Problem::senseless())
+        Err(Problem::unexpected_response())
     }
 }

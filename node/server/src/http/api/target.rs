@@ -24,7 +24,7 @@ use super::parameters::{QuorumParameter, ReadParameters, Representation, WritePa
 use super::sessions::WriteNumber;
 use super::{HttpCaller, Problem, context, keyspaces};
 use crate::json::document::DocumentRow;
-use crate::json::record::Whole;
+use crate::json::record::RecordDocument;
 use crate::json::reports::Versioning;
 
 /// The object that an address names, and its keyspace.
@@ -53,7 +53,7 @@ pub(super) struct SentWrite {
 }
 
 /// A write that was made.
-pub(super) enum MadeWrite {
+pub(super) enum WriteOutcome {
     Merged(client::Written),
     Decided(DoneDocument),
 }
@@ -88,6 +88,9 @@ impl AddressedObject {
         min_ctx: Option<EncodedContext>,
     ) -> Result<FoundRecord, Problem> {
         let Got { object, context, weak, .. } = self.get(caller, reading, min_ctx, None).await?;
+
+        // Decoding and writing JSON can take long, and may run on another thread. So the closure
+        // owns all that it uses.
         let object_bytes = object.len();
         let place = self.place.clone();
         let conflict = self.info.spec.conflict();
@@ -108,8 +111,8 @@ impl AddressedObject {
                 let lifetime = object.document_lifetime(conflict, now);
                 let text = match representation {
                     Representation::Record => {
-                        let row =
-                            Whole::new(collection, key, &view, shown).expiring(&view, lifetime);
+                        let row = RecordDocument::new(collection, key, &view, shown)
+                            .expiring(&view, lifetime);
                         to_raw_value(&row.versioned(versioning).weak(weak))
                     }
                     Representation::Document => {
@@ -122,7 +125,7 @@ impl AddressedObject {
             };
             Ok(FoundRecord { record, context, version: versioning.version })
         };
-        caller.beside(object_bytes, record).await?
+        caller.compute(object_bytes, record).await?
     }
 
     /// Performs a write in the way of its keyspace.
@@ -131,26 +134,29 @@ impl AddressedObject {
         caller: &HttpCaller,
         writing: &WriteParameters,
         sent: SentWrite,
-    ) -> Result<MadeWrite, Problem> {
+    ) -> Result<WriteOutcome, Problem> {
         let SentWrite { mut change, terms, mut seen, numbered, lifetime: kept } = sent;
+
+        // With `as=document`, a put writes the fields of a document, and no write needs a context.
         if writing.r#as == Representation::Document {
             if let RequestedChange::Operation(Operation::Replace { value }) = change {
                 change = RequestedChange::Document(DocumentWrite::new(DocumentForm::Whole, value));
-            } else if matches!(seen, SeenContext::Unsaid) {
+            } else if matches!(seen, SeenContext::Missing) {
                 seen = SeenContext::Nothing;
             }
         }
 
+        // The usual case: a keyspace whose replicas merge concurrent writes.
         if !self.info.spec.kind.has_versions() {
             let (operation, _memory) = change.merging(caller, terms).await?;
-            let mut operation = seen.settle(operation, self.info.spec.conflict())?;
+            let mut operation = seen.adapt(operation, self.info.spec.conflict())?;
             if let Some(expiry) = writing.expiry(caller.now())? {
                 Box::pin(self.check_expiry(caller, writing, &operation, expiry)).await?;
                 operation.expire_by_default(Some(expiry));
             }
             if let Some(kept) = kept {
                 operation = caller
-                    .beside(kept.get().len(), move || keep_lifetime(&kept, operation))
+                    .compute(kept.get().len(), move || keep_lifetime(&kept, operation))
                     .await??;
             }
             let quorum = writing.quorum.map(QuorumParameter::mode);
@@ -170,14 +176,17 @@ impl AddressedObject {
             } else {
                 send(caller, writing, DataRequest::Operate(operate)).await
             };
-            return written.map(MadeWrite::Merged);
+            return written.map(WriteOutcome::Merged);
         }
 
+        // A consistent keyspace, whose replicas vote on each write.
         if numbered.is_some() || matches!(seen, SeenContext::This(_)) {
             return Err(Problem::request(
                 "a consistent keyspace takes a version and an idempotency key, not a context or a session",
             ));
         }
+
+        // The value keeps the expiry that the client has read, unless the request sets another one.
         let kept = kept
             .as_deref()
             .map(read_lifetime)
@@ -185,11 +194,11 @@ impl AddressedObject {
             .and_then(|lifetime| lifetime.expires_at);
         let kept = kept.filter(|_| writing.expires_in.is_none()).map(|at| at.0);
         let writing = WriteParameters { expires_at: writing.expires_at.or(kept), ..*writing };
-        self.decide(caller, &writing, change, terms).await.map(MadeWrite::Decided)
+        self.decide(caller, &writing, change, terms).await.map(WriteOutcome::Decided)
     }
 
-    /// Checks that the values of a write can live until `expiry`. A failed read does not turn the
-    /// write away.
+    /// Checks that the values of a write can live until `expiry`. If the read for that fails, the
+    /// write is allowed.
     async fn check_expiry(
         &self,
         caller: &HttpCaller,
@@ -217,7 +226,7 @@ impl AddressedObject {
         let object_bytes = object.len();
         let document =
             move || Object::decode_shared(&object).ok()?.document_lifetime(conflict, now);
-        Ok(check_within(caller.beside(object_bytes, document).await?, expiry)?)
+        Ok(check_within(caller.compute(object_bytes, document).await?, expiry)?)
     }
 
     async fn get(
@@ -233,7 +242,11 @@ impl AddressedObject {
             None => DataRequest::Get(get),
         };
         let response = caller.request(reading.timeout_ms, ClientRequest::Data(get)).await?;
-        if let ClientResponse::Got(got) = response { Ok(got) } else { Err(Problem::senseless()) }
+        if let ClientResponse::Got(got) = response {
+            Ok(got)
+        } else {
+            Err(Problem::unexpected_response())
+        }
     }
 }
 
@@ -254,11 +267,11 @@ async fn send(
     if let ClientResponse::Written(written) = response {
         Ok(written)
     } else {
-        Err(Problem::senseless())
+        Err(Problem::unexpected_response())
     }
 }
 
-impl IntoResponse for MadeWrite {
+impl IntoResponse for WriteOutcome {
     fn into_response(self) -> Response {
         match self {
             Self::Merged(written) => {

@@ -29,7 +29,7 @@ pub(super) async fn run(
 ) -> Result<Response, Problem> {
     let TransactionParameters { timeout_ms } = parameters::read(&uri)?;
     let now = caller.now();
-    let sent = caller.beside(body.len(), move || JsonTransaction::parse(&body, now)).await??;
+    let sent = caller.compute(body.len(), move || JsonTransaction::parse(&body, now)).await??;
     let in_body = Terms { idempotency_key: sent.idempotency_key, ..Terms::default() };
     let given = Terms::read(&headers)?.and(in_body)?.idempotency_key;
 
@@ -51,12 +51,14 @@ pub(super) async fn run(
 
     let response =
         caller.request(timeout_ms, ClientRequest::Transaction(Box::new(transaction))).await?;
-    let ClientResponse::Transacted(outcome) = response else { return Err(Problem::senseless()) };
+    let ClientResponse::Transacted(outcome) = response else {
+        return Err(Problem::unexpected_response());
+    };
     let results = outcome.map_err(|unmet| sent.problem(&unmet))?;
     let values_bytes =
         results.iter().flat_map(|result| &result.value).map(|value| value.bytes.len()).sum();
     let text = caller
-        .beside(values_bytes, move || sent.response(&results))
+        .compute(values_bytes, move || sent.response(&results))
         .await?
         .map_err(Problem::damaged)?;
     if !is_read_only {
@@ -86,7 +88,7 @@ pub(super) async fn turn(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Re
         .into());
     }
     let sent =
-        caller.beside(body.len(), move || serde_json::from_slice::<TurnDocument>(&body)).await?;
+        caller.compute(body.len(), move || serde_json::from_slice::<TurnDocument>(&body)).await?;
     let sent = sent.map_err(|error| Problem::request(format!("invalid turn: {error}")))?;
 
     let id = parse_turn_id(&sent.id).map_err(Problem::request)?;

@@ -44,18 +44,14 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
     }
 
     let is_data = uri.path().starts_with(DATA);
-    let is_taken = |name: &HeaderName| {
-        is_data
-            && (*name == CONTEXT || [SESSION, FENCE, IDEMPOTENCY_KEY].contains(name) && !is_read)
-            || *name == IDEMPOTENCY_KEY
-                && !is_read
-                && (uri.path().starts_with(GROUPS) || uri.path() == TRANSACTION)
+    let is_unsupported = |name: &&HeaderName| {
+        name.as_str().starts_with(OWN) && !takes_own_header(name, uri.path(), is_read)
     };
-    if let Some(name) =
-        headers.keys().find(|name| name.as_str().starts_with(OWN) && !is_taken(name))
-    {
+    if let Some(name) = headers.keys().find(is_unsupported) {
         return Err(Problem::request(format!("{name}: this request does not support the header")));
     }
+
+    // Handlers with parameters refuse the unknown ones themselves. All other paths take none.
     let lists_collections = uri
         .path()
         .strip_prefix("/v1/keyspaces/")
@@ -69,6 +65,15 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
         let NoParameters {} = parameters::read(uri)?;
     }
     Ok(())
+}
+
+/// Returns whether a request supports one of Shoal's own headers.
+fn takes_own_header(name: &HeaderName, path: &str, is_read: bool) -> bool {
+    if path.starts_with(DATA) {
+        let is_for_writes = [SESSION, FENCE, IDEMPOTENCY_KEY].contains(name);
+        return *name == CONTEXT || (is_for_writes && !is_read);
+    }
+    *name == IDEMPOTENCY_KEY && !is_read && (path.starts_with(GROUPS) || path == TRANSACTION)
 }
 
 /// Refuses a request for a key of a keyspace that merges, if the request depends on a version.

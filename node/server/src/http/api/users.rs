@@ -57,9 +57,14 @@ async fn of_subject(
     let access = AccessKeyspace::open(caller).await?;
     // The caller need not have the right to read the policy, of which it learns only this id.
     let name = keyspaces::named(ACCESS_KEYSPACE.into())?;
-    caller.principal().ok_or_else(Problem::senseless)?.rights.check(Right::Read, &name, None)?;
-    let node = caller.with_all_rights().ok_or_else(Problem::senseless)?;
-    let id = policy::current(&node).await?.user_id(&issuer, &subject).map_err(Problem::request)?;
+    caller.principal().ok_or_else(Problem::unexpected_response)?.rights.check(
+        Right::Read,
+        &name,
+        None,
+    )?;
+    let privileged = caller.with_all_rights().ok_or_else(Problem::unexpected_response)?;
+    let id =
+        policy::current(&privileged).await?.user_id(&issuer, &subject).map_err(Problem::request)?;
 
     let profile =
         Profile { issuer: Some(issuer), subject: Some(subject), ..access.profile(id).await? };
@@ -106,5 +111,6 @@ pub(super) async fn delete(
 
 /// Profiles that a search examines, if the request sets no limit.
 const SEARCHED_COUNT: u32 = 1_000;
-/// Groups of one user that are read at a time. Guess: all groups of a usual user.
+/// Groups of one user that are read at a time. Guess: all groups of a usual user. Fewer need more
+/// round trips; more make a larger burst of reads.
 const READS_IN_FLIGHT: usize = 16;

@@ -31,7 +31,7 @@ pub(super) async fn json(caller: &HttpCaller, body: Bytes) -> Result<Value, Prob
     let text = String::from_utf8(body.into())
         .map_err(|_| Problem::request("the body is JSON, but not UTF-8"))?;
     let compact =
-        caller.beside(text.len(), move || minify::compact(&text)).await?.map_err(|error| {
+        caller.compute(text.len(), move || minify::compact(&text)).await?.map_err(|error| {
             Problem::request(format!(
                 "the body is not JSON ({error}); for other data, set its Content-Type"
             ))
@@ -40,11 +40,11 @@ pub(super) async fn json(caller: &HttpCaller, body: Bytes) -> Result<Value, Prob
 }
 
 pub(super) fn content_type(headers: &HeaderMap) -> Result<ContentType, Problem> {
-    let Some(said) = headers.get(CONTENT_TYPE) else { return Ok(ContentType::Json) };
+    let Some(header) = headers.get(CONTENT_TYPE) else { return Ok(ContentType::Json) };
     let wrong =
         |error: &dyn ToString| Problem::request(format!("{CONTENT_TYPE}: {}", error.to_string()));
     let media: Mime =
-        said.to_str().map_err(|error| wrong(&error))?.parse().map_err(|error| wrong(&error))?;
+        header.to_str().map_err(|error| wrong(&error))?.parse().map_err(|error| wrong(&error))?;
     // `curl -d` sets the type of HTML forms by default, whatever the data is.
     let is_json = [APPLICATION_JSON, APPLICATION_WWW_FORM_URLENCODED]
         .iter()

@@ -1,5 +1,5 @@
-//! Explains the content of a key: each piece with the write that created it, and the writes that
-//! this one may have replaced.
+//! Explains the content of a key: each *piece* (a value, a set element, a flag or a part of a
+//! counter) with the write that created it, and the writes that this one may have replaced.
 //!
 //! An object stores the set of all writes ever seen, but not which of them a given write had
 //! observed. Therefore the explanation lists the writes that a value replaced *at most*: those that
@@ -156,17 +156,9 @@ impl<'a> ExplainedKey<'a> {
     pub fn document(&self, address: &Address) -> Json {
         let (live, live_count) = self.first_pieces();
         let live_document = |piece: &Live<'_>| live_document(piece, self.now);
-        let replicas = self.explanation.replicas.iter().zip(&self.objects).map(|(replica, object)| {
-            let digest =
-                replica.held.as_ref().and_then(|held| held.as_ref().ok()).map(|held| format!("{:032x}", held.digest.0));
-            json!({
-                "name": replica.name, "node": replica.node.to_string(), "role": role(replica.role),
-                "state": self.state(replica, object.as_ref()), "digest": digest,
-                "context": object.as_ref().map(|object| ranges_document(object.context().ranges())),
-                "lacks": object.as_ref().map(|object| ranges_document(self.whole.context().minus(object.context()).ranges())),
-                "live": object.as_ref().map(|object| object.live().iter().take(PIECES_COUNT_MAX).map(live_document).collect::<Vec<_>>()),
-            })
-        });
+        let replicas = self.explanation.replicas.iter().zip(&self.objects);
+        let replicas =
+            replicas.map(|(replica, object)| self.replica_document(replica, object.as_ref()));
 
         let live = live.iter().zip(self.holders(&live)).map(|(piece, holders)| {
             let mut document = live_document(piece);
@@ -179,25 +171,61 @@ impl<'a> ExplainedKey<'a> {
 
         let hints = self.hints.iter().map(|(hint, delta)| {
             json!({
-                "holder": self.name(hint.holder), "target": self.name(hint.target),
-                "context": ranges_document(delta.context().ranges()), "live": delta.live().iter().take(PIECES_COUNT_MAX).map(live_document).collect::<Vec<_>>(),
+                "holder": self.name(hint.holder),
+                "target": self.name(hint.target),
+                "context": ranges_document(delta.context().ranges()),
+                "live": self.pieces_document(delta),
             })
         });
         let pending =
             self.pending_handoffs.iter().map(|(target, by)| json!({ "to": target, "by": by }));
         let dot = |dot: &Dot| json!([dot.actor.to_string(), dot.n]);
         let outdated = self.outdated().into_iter().map(|(old, content, by)| {
-            json!({ "write": dot(&old), "content": content, "replaced_by_one_of": by.iter().map(dot).collect::<Vec<_>>() })
+            json!({
+                "write": dot(&old),
+                "content": content,
+                "replaced_by_one_of": by.iter().map(dot).collect::<Vec<_>>(),
+            })
         });
 
         json!({
-            "address": address.to_string(), "partition": self.explanation.partition.index,
-            "replicas": replicas.collect::<Vec<_>>(), "live": live.collect::<Vec<_>>(), "live_count": live_count, "gone": ranges_document(self.gone.ranges()),
-            "outdated": outdated.collect::<Vec<_>>(), "hints": hints.collect::<Vec<_>>(),
+            "address": address.to_string(),
+            "partition": self.explanation.partition.index,
+            "replicas": replicas.collect::<Vec<_>>(),
+            "live": live.collect::<Vec<_>>(),
+            "live_count": live_count,
+            "gone": ranges_document(self.gone.ranges()),
+            "outdated": outdated.collect::<Vec<_>>(),
+            "hints": hints.collect::<Vec<_>>(),
             "pending_handoffs": pending.collect::<Vec<_>>(),
             "purged_through": super::date(self.whole.context().floor()),
             "writers": self.stores.iter().map(|(actor, node)| (actor.to_string(), json!(node))).collect::<serde_json::Map<_, _>>(),
         })
+    }
+
+    /// Describes what one replica holds, and which writes it lacks.
+    fn replica_document(&self, replica: &ReplicaView, object: Option<&Object>) -> Json {
+        let held = replica.held.as_ref().and_then(|held| held.as_ref().ok());
+        let digest = held.map(|held| format!("{:032x}", held.digest.0));
+        let lacks = object.map(|object| {
+            let missing = self.whole.context().minus(object.context());
+            ranges_document(missing.ranges())
+        });
+        json!({
+            "name": replica.name,
+            "node": replica.node.to_string(),
+            "role": role(replica.role),
+            "state": self.state(replica, object),
+            "digest": digest,
+            "context": object.map(|object| ranges_document(object.context().ranges())),
+            "lacks": lacks,
+            "live": object.map(|object| self.pieces_document(object)),
+        })
+    }
+
+    fn pieces_document(&self, object: &Object) -> Vec<Json> {
+        let pieces = object.live();
+        pieces.iter().take(PIECES_COUNT_MAX).map(|piece| live_document(piece, self.now)).collect()
     }
 }
 
@@ -282,8 +310,11 @@ fn live_document(piece: &Live<'_>, now: WallTime) -> Json {
         Content::On | Content::Element(_) | Content::Removed(_) | Content::Part(_) => None,
     };
     json!({
-        "path": path(piece), "content": content(&Live { path: Vec::new(), ..piece.clone() }, now), "writer": writer.to_string(),
-        "number": number, "written_at": written_at,
+        "path": path(piece),
+        "content": content(&Live { path: Vec::new(), ..piece.clone() }, now),
+        "writer": writer.to_string(),
+        "number": number,
+        "written_at": written_at,
     })
 }
 

@@ -13,8 +13,11 @@ pub(super) fn document(status: &Status) -> Json {
         .iter()
         .map(|member| json!({ "name": member.name, "reachable": member.is_reachable }));
     json!({
-        "today": date(report.today), "horizon": date(report.horizon), "awaited": awaited.collect::<Vec<_>>(),
-        "waiting_since": waiting_since(report), "summary": purged(status),
+        "today": date(report.today),
+        "horizon": date(report.horizon),
+        "awaited": awaited.collect::<Vec<_>>(),
+        "waiting_since": waiting_since(report),
+        "summary": purged(status),
     })
 }
 

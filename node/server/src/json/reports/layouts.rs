@@ -15,17 +15,24 @@ pub fn layouts(layouts: &Layouts) -> Json {
         let published = node.role.as_ref().map(|one| role(one, node.has_left));
         let staged = node.staged.as_ref().map(|one| role(one, false));
         json!({
-            "name": node.name, "node": node.node.to_string(), "role": published,
-            "staged": staged, "partitions_before": node.partitions.0,
-            "partitions_after": node.partitions.1, "unusable": node.unusable,
-            "bytes_before": node.bytes.map(|bytes| bytes.0), "bytes_after": node.bytes.map(|bytes| bytes.1),
+            "name": node.name,
+            "node": node.node.to_string(),
+            "role": published,
+            "staged": staged,
+            "partitions_before": node.partitions.0,
+            "partitions_after": node.partitions.1,
+            "unusable": node.unusable,
+            "bytes_before": node.bytes.map(|bytes| bytes.0),
+            "bytes_after": node.bytes.map(|bytes| bytes.1),
         })
     };
 
     let texts = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
     let wait = |wait: &LayoutWait| {
         json!({
-            "layout": wait.layout.to_string(), "unfenced": texts(&wait.unfenced), "unsynced": texts(&wait.unsynced),
+            "layout": wait.layout.to_string(),
+            "unfenced": texts(&wait.unfenced),
+            "unsynced": texts(&wait.unsynced),
         })
     };
 
@@ -33,8 +40,13 @@ pub fn layouts(layouts: &Layouts) -> Json {
         "active": layouts.active.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "nodes": layouts.nodes.iter().map(node).collect::<Vec<_>>(),
         "moves": layouts.moves.iter().map(|moves| json!({
-            "n": moves.class.n, "r": moves.class.r, "w": moves.class.w, "partitions": moves.partitions,
-            "area": moves.class.area, "spread": moves.class.is_spread, "bytes": moves.bytes,
+            "n": moves.class.n,
+            "r": moves.class.r,
+            "w": moves.class.w,
+            "partitions": moves.partitions,
+            "area": moves.class.area,
+            "spread": moves.class.is_spread,
+            "bytes": moves.bytes,
         })).collect::<Vec<_>>(),
         "waits": layouts.waits.iter().map(wait).collect::<Vec<_>>(),
         "parting": texts(&layouts.parting),

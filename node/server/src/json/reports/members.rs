@@ -8,14 +8,20 @@ use shoal_protocol::member::{Liveness, MemberCondition};
 pub fn status(status: &Status) -> Json {
     let metrics = status.metrics.iter().map(|(name, value)| (name.clone(), json!(value)));
     json!({
-        "node": status.node.to_string(), "name": status.name, "cluster": status.cluster.to_string(),
-        "version": status.version, "incarnation": status.incarnation.to_string(),
+        "node": status.node.to_string(),
+        "name": status.name,
+        "cluster": status.cluster.to_string(),
+        "version": status.version,
+        "incarnation": status.incarnation.to_string(),
         "layout": status.layout.map(|layout| layout.to_string()),
-        "serving": status.serving.is_ok(), "not_serving_because": status.serving.as_ref().err(),
+        "serving": status.serving.is_ok(),
+        "not_serving_because": status.serving.as_ref().err(),
         "under_replicated_partitions": status.under_replicated_partitions,
-        "limitation": limitation(status), "not_ready_because": status.ready.as_ref().err(),
+        "limitation": limitation(status),
+        "not_ready_because": status.ready.as_ref().err(),
         "members": members(&status.members),
-        "warnings": status.warnings, "tombstone_gc": super::gc::document(status),
+        "warnings": status.warnings,
+        "tombstone_gc": super::gc::document(status),
         "metrics": metrics.collect::<serde_json::Map<_, _>>(),
     })
 }
@@ -42,12 +48,20 @@ pub fn members(members: &[MemberStatus]) -> Json {
         .iter()
         .map(|member| {
             json!({
-                "name": member.endpoint.name, "node": member.endpoint.node.to_string(), "zone": member.endpoint.zone,
-                "weight": member.endpoint.weight, "addresses": member.endpoint.addresses,
-                "state": state_word(member.liveness), "linked": member.linked, "version": member.version,
-                "in_layout": member.in_layout, "catching_up": member.catching_up,
-                "condition": condition_word(member.condition), "region": member.endpoint.region,
-                "round_trip_us": member.round_trip_us, "progress": member.progress,
+                "name": member.endpoint.name,
+                "node": member.endpoint.node.to_string(),
+                "zone": member.endpoint.zone,
+                "weight": member.endpoint.weight,
+                "addresses": member.endpoint.addresses,
+                "state": state_word(member.liveness),
+                "linked": member.linked,
+                "version": member.version,
+                "in_layout": member.in_layout,
+                "catching_up": member.catching_up,
+                "condition": condition_word(member.condition),
+                "region": member.endpoint.region,
+                "round_trip_us": member.round_trip_us,
+                "progress": member.progress,
                 "incarnation": member.incarnation.map(|incarnation| incarnation.to_string()),
             })
         })
@@ -61,7 +75,10 @@ pub fn views(views: &[MemberView]) -> Json {
         .map(|view| {
             let members = view.members.as_deref().map(members);
             json!({
-                "node": view.node.to_string(), "name": view.name, "responded": members.is_some(), "members": members,
+                "node": view.node.to_string(),
+                "name": view.name,
+                "responded": members.is_some(),
+                "members": members,
             })
         })
         .collect()

@@ -89,8 +89,14 @@ impl RegionsDocument {
     }
 }
 
+/// Returns the largest figure of the links; `None` if there are none, or one does not know its
+/// figure.
 fn worst(links: &[&RegionLink], figure: fn(&RegionLink) -> Option<u64>) -> Option<u64> {
-    links.iter().copied().map(figure).reduce(|one, other| Some(one?.max(other?)))?
+    let mut worst = None;
+    for link in links {
+        worst = worst.max(Some(figure(link)?));
+    }
+    worst
 }
 
 #[cfg(test)]

@@ -38,7 +38,11 @@ pub fn repair(views: &[RepairView], lists_partitions: bool) -> Json {
 /// Describes the rate limit of a node.
 pub fn rate(report: &RepairReport) -> Json {
     let is_overridden = report.rate_override != RateOverride::default();
-    json!({ "bytes_per_s": report.rate.bytes, "objects_per_s": report.rate.keys, "overridden": is_overridden })
+    json!({
+        "bytes_per_s": report.rate.bytes,
+        "objects_per_s": report.rate.keys,
+        "overridden": is_overridden,
+    })
 }
 
 /// Sums up the transfers of the nodes that responded. The slowest node determines the time left.
@@ -69,45 +73,69 @@ fn document(view: &RepairView, names: &Names, lists_partitions: bool) -> Json {
     let partition = |partition: &Partition| {
         let class = partition.class;
         json!({
-            "n": class.n, "r": class.r, "w": class.w, "area": class.area, "spread": class.is_spread, "index": partition.index,
+            "n": class.n,
+            "r": class.r,
+            "w": class.w,
+            "area": class.area,
+            "spread": class.is_spread,
+            "index": partition.index,
         })
     };
 
     let exchange = |one: &ExchangeStatus| {
         json!({
-            "partition": partition(&one.partition), "with": names.name(one.peer), "clean_s": one.clean_s, "held_s": one.held_s,
+            "partition": partition(&one.partition),
+            "with": names.name(one.peer),
+            "clean_s": one.clean_s,
+            "held_s": one.held_s,
         })
     };
     let pending = |pending: &HandoffBacklog| {
         json!({
-            "to": names.name(pending.target), "hints": amount(&pending.hints), "hints_oldest_s": pending.hints_oldest_s,
+            "to": names.name(pending.target),
+            "hints": amount(&pending.hints),
+            "hints_oldest_s": pending.hints_oldest_s,
             "partitions": pending.partitions.iter().map(partition).collect::<Vec<_>>(),
         })
     };
     let failing = |one: &FailingRepair| {
         json!({
-            "with": names.name(one.peer), "partitions": one.partitions.iter().map(partition).collect::<Vec<_>>(),
-            "cause": one.cause, "for_s": one.for_s, "stalled": one.is_stalled,
+            "with": names.name(one.peer),
+            "partitions": one.partitions.iter().map(partition).collect::<Vec<_>>(),
+            "cause": one.cause,
+            "for_s": one.for_s,
+            "stalled": one.is_stalled,
         })
     };
 
     let report = view.report.as_ref().map(|report| {
-        let repaired = report.repaired.iter().map(|(cause, moved)| (word(*cause).to_owned(), amount(moved)));
+        let repaired =
+            report.repaired.iter().map(|(cause, moved)| (word(*cause).to_owned(), amount(moved)));
         let clean = || report.anti_entropy.iter().filter_map(|one| one.clean_s);
-        let partitions = lists_partitions.then(|| report.anti_entropy.iter().map(exchange).collect::<Vec<_>>());
+        let partitions =
+            lists_partitions.then(|| report.anti_entropy.iter().map(exchange).collect::<Vec<_>>());
         json!({
             "anti_entropy": {
-                "pairs": report.anti_entropy.len(), "clean": clean().count(), "oldest_clean_s": clean().max(),
+                "pairs": report.anti_entropy.len(),
+                "clean": clean().count(),
+                "oldest_clean_s": clean().max(),
                 "partitions": partitions,
             },
             "pending_handoffs": report.pending_handoffs.iter().map(pending).collect::<Vec<_>>(),
             "unsettled": report.unsettled_count,
             "repaired": repaired.collect::<serde_json::Map<_, _>>(),
             "failing": report.failing.iter().map(failing).collect::<Vec<_>>(),
-            "progress": report.progress, "rate": rate(report), "damaged_rows": report.damaged_rows,
+            "progress": report.progress,
+            "rate": rate(report),
+            "damaged_rows": report.damaged_rows,
         })
     });
-    json!({ "node": view.node.to_string(), "name": view.name, "responded": report.is_some(), "report": report })
+    json!({
+        "node": view.node.to_string(),
+        "name": view.name,
+        "responded": report.is_some(),
+        "report": report,
+    })
 }
 
 const fn word(cause: RepairCause) -> &'static str {

@@ -24,12 +24,19 @@ pub fn totals(views: &[RepairView], keyspaces: &[KeyspaceInfo]) -> Value {
     let keyspaces = keyspaces.iter().map(|info| {
         let parts = reported.get(&info.id);
         let bytes = parts.map(|parts| parts.iter().map(|part| part.bytes).sum::<u64>());
-        json!({ "keyspace": info.name, "keys": parts.and_then(|parts| keys_count(parts)), "bytes": bytes })
+        json!({
+            "keyspace": info.name,
+            "keys": parts.and_then(|parts| keys_count(parts)),
+            "bytes": bytes,
+        })
     });
     let sum = |of: fn(&NodeTotals) -> u64| nodes.iter().copied().map(of).sum::<u64>();
     json!({
-        "nodes": views.len(), "responded": nodes.len(), "bytes": sum(|node| node.bytes),
-        "reads": sum(|node| node.reads_count), "writes": sum(|node| node.writes_count),
+        "nodes": views.len(),
+        "responded": nodes.len(),
+        "bytes": sum(|node| node.bytes),
+        "reads": sum(|node| node.reads_count),
+        "writes": sum(|node| node.writes_count),
         "keyspaces": Value::from_iter(keyspaces),
     })
 }

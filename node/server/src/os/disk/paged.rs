@@ -73,6 +73,8 @@ impl SequentialReads {
 impl StorageBackend for PagedFile {
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let expected_waits = self.expected_waits.load(Ordering::Relaxed);
+
+        // This read will probably wait for the disk, so let another thread go on with the queue.
         if expected_waits > 0 {
             readers::hand_over();
         }
@@ -160,12 +162,15 @@ fn advise(file: &File, needed: Option<Range<u64>>) {
 fn advise(_: &File, _: Option<Range<u64>>) {}
 
 /// Longest read from the kernel's cache, beside a nanosecond for each byte. Guess: less than an SSD
-/// takes, and more than waking a thread.
+/// takes, and more than waking a thread. If it is too short, cached reads wake threads in vain; if
+/// too long, reads of a fast disk run one after another.
 const CACHED_READ_MAX: Duration = Duration::from_micros(40);
-/// Quick reads after which a file counts as cached again. Guess.
+/// Quick reads after which a file counts as cached again. Guess. With more, cached reads keep
+/// waking other threads for longer; with fewer, more slow reads hold up the queue.
 const EXPECTED_WAITS: u32 = 16;
 /// Neighbouring reads that make a pass. Guess: more than the pages of a few ranges of the Merkle
-/// tree.
+/// tree. With fewer, short reads fetch pages that they do not need; with more, a scan reads ahead
+/// later.
 const SEQUENTIAL_COUNT: u32 = 32;
 /// Bytes that are fetched ahead of a pass: no more than it has read.
 const WINDOW_BYTES: u64 = SEQUENTIAL_COUNT as u64 * 4096;

@@ -83,16 +83,18 @@ impl<E> Inbox<E> {
 
     /// Waits for work, at most for `idle_after`, and returns it.
     pub(super) fn take(&self, idle_after: Option<Duration>) -> Taken<E> {
-        let nothing = |queue: &mut Queue<E>| {
+        let must_wait = |queue: &mut Queue<E>| {
             queue.sleeps = queue.effects.is_empty() && !queue.reopen && !queue.stopped;
             queue.sleeps
         };
         let queue = locked(&self.queue);
         let mut queue = match idle_after {
-            None => self.changed.wait_while(queue, nothing).unwrap_or_else(PoisonError::into_inner),
+            None => {
+                self.changed.wait_while(queue, must_wait).unwrap_or_else(PoisonError::into_inner)
+            }
             Some(after) => {
                 self.changed
-                    .wait_timeout_while(queue, after, nothing)
+                    .wait_timeout_while(queue, after, must_wait)
                     .unwrap_or_else(PoisonError::into_inner)
                     .0
             }
@@ -112,8 +114,8 @@ impl<E> Inbox<E> {
 
     /// Waits for this long, or until `stop` is called. Returns whether it was called.
     pub(super) fn is_stopped_within(&self, wait: Duration) -> bool {
-        let going = |queue: &mut Queue<E>| !queue.stopped;
-        let waited = self.changed.wait_timeout_while(locked(&self.queue), wait, going);
+        let is_running = |queue: &mut Queue<E>| !queue.stopped;
+        let waited = self.changed.wait_timeout_while(locked(&self.queue), wait, is_running);
         waited.unwrap_or_else(PoisonError::into_inner).0.stopped
     }
 }

@@ -20,6 +20,7 @@ pub(super) struct FairQueue {
     /// By the value of `clock` at which they end.
     batches: BTreeMap<(u64, SocketAddr), DatagramBatch>,
     senders: BTreeMap<SocketAddr, QueuedSender>,
+    /// The virtual time: when the last batch that has left ended.
     clock: u64,
     weight: usize,
 }
@@ -55,7 +56,8 @@ impl FairQueue {
             for (datagram, packets_count) in
                 buffer[..meta.len].chunks(meta.stride.max(1)).map(first_packets)
             {
-                // A stride beyond the length changes only the weight.
+                // Each packet of the datagram must count. `weight` goes by the stride, and a stride
+                // beyond the length has no other effect.
                 self.insert(
                     RecvMeta {
                         stride: meta.stride.max(packets_count * DATAGRAM_BYTES_MIN),

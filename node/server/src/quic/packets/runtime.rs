@@ -1,9 +1,8 @@
-//! Runs QUIC on the node's thread so that a flood of datagrams takes neither all memory nor all
-//! time.
+//! Runs QUIC so that a flood of datagrams takes neither all memory nor all time.
 //!
 //! Shape: quinn reads the socket as fast as it can, and puts each datagram into a channel without a
-//! limit. So the socket gives it only `ROUND_BYTES` in each round through the node's tasks, and the
-//! rest waits in a `FairQueue`.
+//! limit. So the socket gives it only `ROUND_BYTES` in each round through the thread's tasks, and
+//! the rest waits in a `FairQueue`.
 //! The runtime also starts the task of each connection, so the node can end it (`task`).
 //! Source: docs/design/admission.md#connections.
 //! Invariant: the task of a connection empties its channel whenever it runs, so the channels hold
@@ -128,6 +127,7 @@ impl AsyncUdpSocket for FairSocket {
             return Poll::Pending;
         }
 
+        // The usual case: nothing waits, and the datagrams go straight to QUIC.
         if intake.queue.is_empty() {
             let Poll::Ready(count) = self.socket.poll_recv(cx, buffers, metas)? else {
                 intake.passed = 0;
@@ -144,6 +144,9 @@ impl AsyncUdpSocket for FairSocket {
                 intake.queue.push(*meta, buffer);
             }
         }
+
+        // Under a flood, empty the kernel's buffer once in each round, and pass datagrams on in
+        // fair order.
         if intake.passed == 0 {
             self.fill(&mut intake.queue, cx, buffers, metas)?;
         }
@@ -178,7 +181,8 @@ impl AsyncUdpSocket for FairSocket {
 }
 
 /// The weight of the datagrams of one round. Guess: QUIC takes about as long for them as a client's
-/// quantum lasts.
+/// quantum lasts. With more, a flood delays the other tasks for longer; with less, fast transfers
+/// need more rounds.
 const ROUND_BYTES: usize = 512 << 10;
 /// Reads that fill the queue in one round. Each takes up to 32 batches of datagrams.
 const ROUND_READS_COUNT: usize = 32;

@@ -4,11 +4,11 @@
 //! stream's data, it copies all pieces into a new buffer, and keeps that buffer as long as one of
 //! them is unread. So a client with many small or repeated frames can make it copy without end, and
 //! keep hundreds of such buffers.
-//! Shape: each stream has a count. A frame adds the length of its packet, and each new byte takes
-//! `NEW_BYTE_WORTH` away. quinn also copies the unread data after each thousand pieces, however
-//! small they are. A second count of each stream adds that cost. Frames about connection ids are
-//! counted, too, because quinn sends each through a channel without a limit. Their reset tokens are
-//! replaced. Acknowledgements go to `unacked`.
+//! Shape: each stream has a count. A frame adds the length of its packet, and each new byte
+//! subtracts `NEW_BYTE_WORTH`. quinn also copies the unread data after each thousand pieces,
+//! however small they are. A second count of each stream adds that cost. Frames about connection
+//! ids are counted, too, because quinn sends each through a channel without a limit. Their reset
+//! tokens are replaced. Acknowledgements go to `unacked`.
 //! A frame can be one byte, and takes as long as hundreds of bytes of data. So each packet pays for
 //! `PACKET_FRAMES_COUNT` frames, and a connection with more loses packets.
 //! Source: RFC 9000 §19 for the frames; `connection/assembler.rs` of quinn-proto 0.11.19. Units:

@@ -1,7 +1,7 @@
 //! Sends spans to a collector, as OTLP over HTTP in its JSON form.
 //!
 //! Shape: `POST {collector}/v1/traces` with an `ExportTraceServiceRequest` that contains the spans
-//! of about `GATHER`. Each request uses a new connection.
+//! of about `BATCH_DELAY`. Each request uses a new connection.
 //! Units: nanoseconds since 1970, as text, because the JSON form of Protobuf writes 64-bit numbers
 //! so. Source: OTLP 1.x.
 //! Invariant: at most `SPANS_COUNT_MAX` spans wait for the collector. Spans that it does not accept
@@ -34,29 +34,29 @@ pub(super) fn start(collector: Uri, name: &str, now: Now) -> (mpsc::Sender<Span>
 }
 
 async fn run(collector: Uri, name: String, zero_ns: u128, mut spans: mpsc::Receiver<Span>) {
-    let mut gathered = Vec::new();
-    let mut is_well = true;
-    while spans.recv_many(&mut gathered, SPANS_COUNT_MAX).await > 0 {
+    let mut batch = Vec::new();
+    let mut was_accepted = true;
+    while spans.recv_many(&mut batch, SPANS_COUNT_MAX).await > 0 {
         // Other spans of the same request usually follow soon.
-        let _ = timeout(GATHER, async {
-            while gathered.len() < SPANS_COUNT_MAX
-                && spans.recv_many(&mut gathered, SPANS_COUNT_MAX).await > 0
+        let _ = timeout(BATCH_DELAY, async {
+            while batch.len() < SPANS_COUNT_MAX
+                && spans.recv_many(&mut batch, SPANS_COUNT_MAX).await > 0
             {}
         })
         .await;
-        let spans: Vec<Json> = gathered.drain(..).map(|span| document(&span, zero_ns)).collect();
+        let spans: Vec<Json> = batch.drain(..).map(|span| document(&span, zero_ns)).collect();
         let count = spans.len();
         let sent = timeout(SEND_WITHIN, send(&collector, &request(&name, spans))).await;
         let result = sent.unwrap_or_else(|_| Err("no response in time".into()));
         if let Err(error) = &result
-            && is_well
+            && was_accepted
         {
             warn!(
                 %collector, %error, count,
                 "cannot export traces; dropping them until the collector at `otlp_endpoint` accepts them"
             );
         }
-        is_well = result.is_ok();
+        was_accepted = result.is_ok();
     }
 }
 
@@ -102,9 +102,10 @@ fn attribute(key: &str, value: &str) -> Json {
 }
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// Most spans that wait for the collector. Guess: some megabytes.
+/// Most spans that wait for the collector. Guess: some megabytes. With fewer, a burst loses spans
+/// sooner; more hold more memory while the collector is down.
 const SPANS_COUNT_MAX: usize = 8_192;
-/// How long spans are gathered before they are sent.
-const GATHER: Duration = Duration::from_secs(1);
+/// How long spans are collected before they are sent together.
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// Longest time for sending a message to the collector.
 const SEND_WITHIN: Duration = Duration::from_secs(10);

@@ -50,8 +50,8 @@ impl HttpsAuthority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
 
-        let steady = Steady { key: key.into(), public: pair.der_bytes().to_vec() };
-        let pem = params.self_signed(&steady).map_err(TlsError::new)?.pem();
+        let signer = DeterministicSigner { key: key.into(), public: pair.der_bytes().to_vec() };
+        let pem = params.self_signed(&signer).map_err(TlsError::new)?.pem();
         Ok(Self { issuer: Issuer::new(params, pair), pem })
     }
 
@@ -100,12 +100,12 @@ fn named_host(host: &str) -> Option<SanType> {
 
 /// Signs the same text with the same signature each time, so that all nodes compute the same
 /// certificate. `ring` does not do that.
-struct Steady {
+struct DeterministicSigner {
     key: EcdsaKey,
     public: Vec<u8>,
 }
 
-impl PublicKeyData for Steady {
+impl PublicKeyData for DeterministicSigner {
     fn der_bytes(&self) -> &[u8] {
         &self.public
     }
@@ -115,7 +115,7 @@ impl PublicKeyData for Steady {
     }
 }
 
-impl SigningKey for Steady {
+impl SigningKey for DeterministicSigner {
     fn sign(&self, text: &[u8]) -> Result<Vec<u8>, Error> {
         let signature: Signature = self.key.try_sign(text).map_err(|_| Error::RemoteKeyError)?;
         Ok(signature.to_der().as_bytes().to_vec())

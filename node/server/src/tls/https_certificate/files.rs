@@ -20,7 +20,7 @@ use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::tls::{TlsError, provider, wrong};
+use crate::tls::{TlsError, file_error, provider};
 
 /// The files of a certificate for HTTPS.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,27 +41,27 @@ impl HttpsFiles {
     }
 
     /// Reads the certificate, and starts a task that follows its changes.
-    pub(crate) fn follow(&self) -> Result<Arc<Followed>, TlsError> {
+    pub(crate) fn follow(&self) -> Result<Arc<ReloadingCertificate>, TlsError> {
         let text = self.read()?;
-        let followed = Arc::new(Followed {
+        let followed = Arc::new(ReloadingCertificate {
             files: self.clone(),
             shown: Mutex::new(Arc::new(self.parse(&text)?)),
         });
-        spawn_local(Arc::clone(&followed).follow(LastContent { text: Ok(text), is_judged: true }));
+        spawn_local(Arc::clone(&followed).follow(LastContent { text: Ok(text), is_checked: true }));
         Ok(followed)
     }
 
     fn read(&self) -> Result<Text, TlsError> {
-        let read = |path: &Path| std::fs::read(path).map_err(|error| wrong(path, error));
+        let read = |path: &Path| std::fs::read(path).map_err(|error| file_error(path, error));
         Ok(Text { certificate: read(&self.certificate)?, key: read(&self.key)? })
     }
 
     fn parse(&self, text: &Text) -> Result<CertifiedKey, TlsError> {
         let chain =
             CertificateDer::pem_slice_iter(&text.certificate).collect::<Result<Vec<_>, _>>();
-        let chain = chain.map_err(|error| wrong(&self.certificate, error))?;
+        let chain = chain.map_err(|error| file_error(&self.certificate, error))?;
         if chain.is_empty() {
-            return Err(wrong(&self.certificate, "no certificate in it; expected PEM"));
+            return Err(file_error(&self.certificate, "no certificate in it; expected PEM"));
         }
 
         let key = PrivateKeyDer::from_pem_slice(&text.key).map_err(|error| {
@@ -71,13 +71,13 @@ impl HttpsFiles {
             } else {
                 error.to_string()
             };
-            wrong(&self.key, reason)
+            file_error(&self.key, reason)
         })?;
 
         CertifiedKey::from_der(chain, key, &provider()).map_err(|error| {
             let certificate = &self.certificate;
             if matches!(error, Error::InconsistentKeys(_)) {
-                wrong(
+                file_error(
                     &self.key,
                     format_args!("not the key of the certificate in {}", certificate.display()),
                 )
@@ -87,7 +87,7 @@ impl HttpsFiles {
                 } else {
                     &self.key
                 };
-                wrong(file, error)
+                file_error(file, error)
             }
         })
     }
@@ -103,29 +103,29 @@ struct Text {
 /// The content at the last reading, or the reason why the files could not be read.
 struct LastContent {
     text: Result<Text, String>,
-    is_judged: bool,
+    is_checked: bool,
 }
 
 impl LastContent {
     /// Notes a new reading. Returns whether it must be checked: once for each change, when two
     /// readings in a row are equal.
-    fn settles(&mut self, text: Result<Text, String>) -> bool {
+    fn must_check(&mut self, text: Result<Text, String>) -> bool {
         if text != self.text {
-            *self = Self { text, is_judged: false };
+            *self = Self { text, is_checked: false };
             return false;
         }
-        !std::mem::replace(&mut self.is_judged, true)
+        !std::mem::replace(&mut self.is_checked, true)
     }
 }
 
 /// The last certificate that could be used.
 #[derive(Debug)]
-pub(crate) struct Followed {
+pub(crate) struct ReloadingCertificate {
     files: HttpsFiles,
     shown: Mutex<Arc<CertifiedKey>>,
 }
 
-impl Followed {
+impl ReloadingCertificate {
     async fn follow(self: Arc<Self>, mut seen: LastContent) {
         loop {
             sleep(READ_AGAIN_AFTER).await;
@@ -133,7 +133,7 @@ impl Followed {
             // Another thread reads the files, because a disk that hangs must not stop the node.
             let read =
                 spawn_blocking(move || files.read().map_err(|error| error.to_string())).await;
-            if read.is_ok_and(|text| seen.settles(text)) {
+            if read.is_ok_and(|text| seen.must_check(text)) {
                 self.take(&seen.text);
             }
         }
@@ -157,7 +157,7 @@ impl Followed {
     }
 }
 
-impl ResolvesServerCert for Followed {
+impl ResolvesServerCert for ReloadingCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.shown())
     }
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn a_change_is_judged_once_when_two_readings_agree_on_it() {
         let read = |text: &str| Ok(Text { certificate: text.into(), key: Vec::new() });
-        let mut seen = LastContent { text: read("a"), is_judged: true };
+        let mut seen = LastContent { text: read("a"), is_checked: true };
         let readings = [
             ("a", false),
             ("b", false),
@@ -198,17 +198,21 @@ mod tests {
             ("a", true),
         ];
         for (index, (text, is_due)) in readings.into_iter().enumerate() {
-            assert_eq!(seen.settles(read(text)), is_due, "reading {index}");
+            assert_eq!(seen.must_check(read(text)), is_due, "reading {index}");
         }
-        assert!(!seen.settles(Err("gone".to_owned())) && seen.settles(Err("gone".to_owned())));
+        assert!(
+            !seen.must_check(Err("gone".to_owned())) && seen.must_check(Err("gone".to_owned()))
+        );
     }
 
     #[test]
     fn a_pair_that_cannot_be_used_leaves_the_last_one() {
         let files = HttpsFiles { certificate: "cert.pem".into(), key: "key.pem".into() };
         let first = text();
-        let followed =
-            Followed { shown: Mutex::new(Arc::new(files.parse(&first).unwrap())), files };
+        let followed = ReloadingCertificate {
+            shown: Mutex::new(Arc::new(files.parse(&first).unwrap())),
+            files,
+        };
         let shown = followed.shown();
         followed.take(&Ok(Text { certificate: text().certificate, key: text().key }));
         followed.take(&Err("gone".to_owned()));
