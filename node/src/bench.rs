@@ -114,24 +114,26 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     }
 
     let bar = progress::message();
-    let mut subjects = Vec::new();
+    let mut workloads = Vec::new();
     for mix in &args.mixes {
         let mut keys = Vec::new();
         for client in &clients {
             keys.push(Rc::new(Keys::open(client, *mix, &args).await?));
         }
+
+        // Mixes with the same type of values share their keys, so these are written once.
         if !args.filled
-            && !subjects.iter().any(|known: &Workload| known.mix.content() == mix.content())
+            && !workloads.iter().any(|known: &Workload| known.mix.content() == mix.content())
         {
             bar.set_message(format!("{}: writing the keys", mix.name()));
             keys[0].write_all(*mix, &args).await?;
         }
-        subjects.push(Workload { mix: *mix, keys, measured: Measured::new() });
+        workloads.push(Workload { mix: *mix, keys, measured: Measured::new() });
     }
 
     let registers_count = Rc::new(Cell::new(u64::from(args.keys)));
     if let Some(duration) = args.warm_up {
-        for Workload { mix, keys, .. } in &subjects {
+        for Workload { mix, keys, .. } in &workloads {
             let title = format!("warming up, {}", mix.name());
             let phase = Phase::warm_up(*mix, &args, &registers_count, duration);
             phase.run(keys, &bar, &title).await;
@@ -139,24 +141,20 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     }
 
     for round in 0..args.rounds {
-        for Workload { mix, keys, measured } in &mut subjects {
+        for Workload { mix, keys, measured } in &mut workloads {
             let title = format!("round {} of {}, {}", round + 1, args.rounds, mix.name());
             let before = Usage::now(&nodes.pids, &nodes.clients).await?;
-            let phase = Phase::new(
-                *mix,
-                &args,
-                &registers_count,
-                std::mem::replace(measured, Measured::new()),
-            );
-            let time;
-            (*measured, time) = phase.run(keys, &bar, &title).await;
-            measured
-                .end_round(time, &Usage::now(&nodes.pids, &nodes.clients).await?.since(&before));
+            let so_far = std::mem::replace(measured, Measured::new());
+            let phase = Phase::new(*mix, &args, &registers_count, so_far);
+            let (with_phase, time) = phase.run(keys, &bar, &title).await;
+            *measured = with_phase;
+            let after = Usage::now(&nodes.pids, &nodes.clients).await?;
+            measured.end_round(time, &after.since(&before));
         }
     }
 
     bar.finish_and_clear();
-    report::print(&args, &nodes.pids, &subjects, out)
+    report::print(&args, &nodes.pids, &workloads, out)
 }
 
 /// A mix with its keys and measurements.

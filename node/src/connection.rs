@@ -32,7 +32,7 @@ use self::config::{
     operator_of, operator_of_config_file, operator_of_environment, url_of_environment,
 };
 use self::session_file::{SessionFile, state_dir};
-use self::unknown_writes::Unknowns;
+use self::unknown_writes::UnknownWrites;
 use crate::terminal::environment::variable;
 use crate::terminal::failure::{CONFIG, Failure};
 use crate::terminal::output::note;
@@ -135,23 +135,23 @@ impl Connect {
     /// Connects with this token in place of the configured one.
     pub(crate) async fn open_with_token(&self, token: &str) -> Result<Client, Failure> {
         let url = self.url()?;
-        self.reach(self.builder(&url)?.access_token(token), &url).await
+        self.connect_with(self.builder(&url)?.access_token(token), &url).await
     }
 
     /// Connects a client whose writes can exceed the limits of objects.
     pub(crate) async fn open_restoring(&self) -> Result<Client, Failure> {
         let url = self.url()?;
-        self.reach(self.builder(&url)?.restoring(), &url).await
+        self.connect_with(self.builder(&url)?.restoring(), &url).await
     }
 
     /// Connects to `url` with a session that ends with this process.
     pub(crate) async fn open_at(&self, url: &ClusterUrl) -> Result<Client, Failure> {
-        self.reach(self.builder(url)?, url).await
+        self.connect_with(self.builder(url)?, url).await
     }
 
     /// Connects until the timeout, because a node may be starting. The address of `--via` may also
     /// be a mistake, so the user is told early.
-    async fn reach(
+    async fn connect_with(
         &self,
         builder: shoal_client::Builder,
         url: &ClusterUrl,
@@ -163,7 +163,7 @@ impl Connect {
         let check = known
             .map_or_else(|_| String::new(), |known| format!("; the cluster's URL names {known}"));
 
-        let connected = match timeout(VIA_PATIENCE, &mut connecting).await {
+        let connected = match timeout(VIA_NOTE_AFTER, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
                 note(format_args!(
@@ -204,18 +204,19 @@ impl Connect {
         if self.sessionless {
             return work(self.open_at(&url).await?).await;
         }
-        let file = state_dir().and_then(|dir| SessionFile::take(&dir, &url.ca)).unwrap_or_else(|failure| {
-            let reason = failure.message();
-            note(format_args!(
-                "note: using a new session, because none can be stored ({reason}); XDG_STATE_HOME chooses the directory"
-            ));
-            None
-        });
+        let file = state_dir().and_then(|dir| SessionFile::take(&dir, &url.ca));
+        let file = file.unwrap_or_else(|failure| {
+    let reason = failure.message();
+    note(format_args!(
+        "note: using a new session, because none can be stored ({reason}); XDG_STATE_HOME chooses the directory"
+    ));
+    None
+});
         let Some(mut file) = file else {
             return work(self.open_at(&url).await?).await;
         };
         let client = match file.session() {
-            Some(session) => self.reach(self.builder(&url)?.session(session), &url).await?,
+            Some(session) => self.connect_with(self.builder(&url)?.session(session), &url).await?,
             None => self.open_at(&url).await?,
         };
         let result = work(client.clone()).await;
@@ -223,7 +224,7 @@ impl Connect {
             file.put_back(&session)?;
         }
         match result {
-            Err(failure) => Err(remember(&url, failure)),
+            Err(failure) => Err(store_unknown_write(&url, failure)),
             Ok(done) => Ok(done),
         }
     }
@@ -250,26 +251,37 @@ impl Connect {
     }
 
     fn builder(&self, url: &ClusterUrl) -> Result<shoal_client::Builder, Failure> {
-        let builder = Client::builder().deadline(self.timeout).software(SOFTWARE).pin_keyspaces();
+        let mut builder =
+            Client::builder().deadline(self.timeout).software(SOFTWARE).pin_keyspaces();
+
+        // The client reads a token from the environment itself. The operator's is only the
+        // fallback.
         let is_given =
             ["SHOAL_TOKEN", "SHOAL_TOKEN_FILE"].iter().any(|name| variable(name).is_some());
-        let token = if is_given { None } else { self.operator_token(url)? };
-        let builder = if let Some(token) = token { builder.access_token(token) } else { builder };
-        let builder = if self.via.is_some() { builder.unrouted() } else { builder };
-        let builder = if let Some(region) = &self.via_region {
-            builder.region(region).failover(false)
-        } else {
-            builder
-        };
-        let builder = if let Some(level) = self.level { builder.level(level) } else { builder };
-        Ok(if self.sessionless { builder.sessionless() } else { builder })
+        if !is_given && let Some(token) = self.operator_token(url)? {
+            builder = builder.access_token(token);
+        }
+
+        if self.via.is_some() {
+            builder = builder.unrouted();
+        }
+        if let Some(region) = &self.via_region {
+            builder = builder.region(region).failover(false);
+        }
+        if let Some(level) = self.level {
+            builder = builder.level(level);
+        }
+        if self.sessionless {
+            builder = builder.sessionless();
+        }
+        Ok(builder)
     }
 }
 
 /// Stores a write with an unknown outcome, so that `shoal repeat` can send it again.
-fn remember(url: &ClusterUrl, failure: Failure) -> Failure {
+fn store_unknown_write(url: &ClusterUrl, failure: Failure) -> Failure {
     let Some(operation) = failure.operation() else { return failure };
-    let kept = state_dir().and_then(|dir| Unknowns::open(&dir, &url.ca)?.add(operation));
+    let kept = state_dir().and_then(|dir| UnknownWrites::open(&dir, &url.ca)?.add(operation));
     match kept {
         Ok(()) => failure.hint(
             "`shoal repeat` sends the same write again, and it counts once; running this command again is a new write",
@@ -375,8 +387,10 @@ fn no_cluster() -> Failure {
 pub(crate) const DEV_DIR_DEFAULT: &str = "shoal-dev";
 /// One day; no request takes longer.
 const SECONDS_MAX: Duration = Duration::from_secs(86_400);
-/// Guess: a node that runs responds sooner, also from another continent.
-const VIA_PATIENCE: Duration = Duration::from_secs(1);
+/// When the user is told that the node of `--via` has not responded yet. Guess: a node that runs
+/// responds sooner, also from another continent. A shorter time gives needless notes; with a longer
+/// one, a mistyped address goes unnoticed for longer.
+const VIA_NOTE_AFTER: Duration = Duration::from_secs(1);
 const SOFTWARE: &str = concat!("shoal/", env!("CARGO_PKG_VERSION"));
 
 #[cfg(test)]

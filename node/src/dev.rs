@@ -18,7 +18,7 @@ mod login;
 mod nodes;
 mod readiness;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
@@ -128,23 +128,18 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 impl Args {
     /// Returns the arguments that all nodes get.
     fn common(&self) -> Vec<String> {
-        let path = |path: &Path| path.to_string_lossy().into_owned();
-        let settings = [
-            ("--log", Some(self.log.clone())),
-            ("--io-threads", Some(self.io_threads.to_string())),
-            ("--web-dir", self.web_dir.as_deref().map(path)),
-            (
-                "--auth",
-                Some(
-                    if self.auth == Auth::On || self.policy.is_some() { "on" } else { "off" }
-                        .to_owned(),
-                ),
-            ),
-            ("--web-origins", Some(DEVELOPERS_ORIGINS.to_owned())),
-        ];
-        let given =
-            settings.into_iter().filter_map(|(option, value)| Some([option.to_owned(), value?]));
-        given.flatten().collect()
+        let has_auth = self.auth == Auth::On || self.policy.is_some();
+        let mut arguments = Vec::new();
+        let mut add =
+            |option: &str, value: &str| arguments.extend([option.to_owned(), value.to_owned()]);
+        add("--log", &self.log);
+        add("--io-threads", &self.io_threads.to_string());
+        if let Some(web_dir) = &self.web_dir {
+            add("--web-dir", &web_dir.to_string_lossy());
+        }
+        add("--auth", if has_auth { "on" } else { "off" });
+        add("--web-origins", DEVELOPERS_ORIGINS);
+        arguments
     }
 }
 
@@ -178,8 +173,9 @@ impl Dev {
         mut stop: Pin<&mut impl Future<Output = std::io::Result<()>>>,
     ) -> Result<(), Failure> {
         loop {
+            // If `shoal dev chaos` has ended without healing its faults, they must not stay.
             if self.nodes.is_chaos_abandoned() {
-                if let Err(failure) = self.nodes.obey(&control::NodeOrder::Heal).await {
+                if let Err(failure) = self.nodes.perform_order(&control::NodeOrder::Heal).await {
                     note(failure);
                 }
                 self.announce()?;
@@ -188,14 +184,14 @@ impl Dev {
             let has_chaos = self.nodes.has_chaos;
             tokio::select! {
                 ordered = &mut stop => return Ok(ordered?),
-                ended = self.nodes.any_ended() => self.nodes.mourn(&ended?, self.restart_after),
+                ended = self.nodes.any_ended() => self.nodes.on_node_ended(&ended?, self.restart_after),
                 () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {
                     self.nodes.restart_due()?;
                     self.announce()?;
                 }
                 () = sleep(POLL_EVERY), if has_chaos => {}
                 Some((order, response)) = self.control.next() => {
-                    let done = self.nodes.obey(&order).await;
+                    let done = self.nodes.perform_order(&order).await;
                     let info = if order == control::NodeOrder::List { self.info() } else { self.announce() };
                     // The caller may have gone.
                     let _ = response.send(done.and(info.map(|info| info.nodes)));

@@ -8,6 +8,12 @@
 //! docs/reference/cli.md.
 //! Invariants: a command ends silently when the reader of its output has gone; a secret is never
 //! printed; every change is made through the native client, in a session that is kept under a lock.
+//!
+//! Three more rules shape the commands:
+//! - They use the native client like any application, so every command also tests that client.
+//! - Standard output is only for data, because scripts read it.
+//! - Only `dev` takes orders to stop nodes or to cause faults, and only it has a login without
+//!   passwords. So no setting of a real node can expose these.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,

@@ -69,6 +69,9 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     };
     // Before the server starts, so that no signal is missed.
     let mut stop = server_stops()?;
+
+    // A node that has given up its damaged or outdated files starts again in this process, with an
+    // empty store.
     loop {
         match serve(config.clone(), &mut stop, &mut parent_gone).await? {
             Err(ServerFailure::SetAside) => {}
@@ -128,16 +131,19 @@ async fn serve(
             }
         }
     };
+
+    // Run until the node ends, a signal arrives, or the parent ends. The other branches only do
+    // their work meanwhile, and never complete.
     let ended = server.ended();
     tokio::pin!(ended);
     tokio::select! {
-        ended = &mut ended => return Ok(ended),
-        () = stop() => {}
-        () = ready => {}
-        () = renew => {}
-        () = pipe::forward_orders(&stopper) => {}
-        () = async { match parent_gone.as_mut() { Some(gone) => { let _ = gone.await; } None => std::future::pending().await } } => {}
-    }
+            ended = &mut ended => return Ok(ended),
+            () = stop() => {}
+            () = ready => {}
+            () = renew => {}
+            () = pipe::forward_orders(&stopper) => {}
+    () = until_parent_gone(parent_gone) => {}
+        }
     tracing::info!(name, "stopping");
     notify(ServiceState::Stops);
     stopper.stop().await;
@@ -145,6 +151,14 @@ async fn serve(
         ended = ended => ended.map(Ok).map_err(Failure::from),
         // A second signal ends the process without waiting.
         () = stop() => Err(Failure::new(ENDED, "stopped by a second signal before all requests were finished")),
+    }
+}
+
+/// Completes when the parent process has ended; never, if the server does not follow one.
+async fn until_parent_gone(parent_gone: &mut Option<oneshot::Receiver<()>>) {
+    match parent_gone {
+        Some(gone) => _ = gone.await,
+        None => std::future::pending().await,
     }
 }
 

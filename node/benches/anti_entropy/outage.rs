@@ -93,10 +93,11 @@ async fn measure(
     cluster.restart(index).await?;
     cluster.settled().await?;
     while !is_healed(cluster).await? {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
     }
     let healed = start.elapsed();
 
+    // Wait until anti-entropy is idle, so that it does not disturb the next round.
     let mut before = anti_entropy_bytes(cluster).await?;
     loop {
         sleep(QUIET).await;
@@ -130,4 +131,4 @@ async fn is_healed(cluster: &Cluster) -> Outcome<bool> {
 /// If anti-entropy has sent no bytes for this long, no anti-entropy exchange is running.
 const QUIET: Duration = Duration::from_secs(2);
 /// Interval between requests about the progress.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);

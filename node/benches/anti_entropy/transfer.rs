@@ -86,7 +86,7 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
     Ok(())
 }
 
-/// Loads rows like those of the cluster, in order, into each of two engines, one after the other.
+/// Loads rows like those of the cluster, in order, into one engine.
 fn load(options: &Options) -> Outcome<Moved> {
     let rows = rows(options, options.cluster_keys)?;
     let mut alone = replicas(1);
@@ -116,7 +116,7 @@ async fn join(cluster: &mut Cluster, limits: ServerLimits) -> Outcome<Moved> {
         if begun.is_none() && metric(&now, "repair_keys_transfer")? > 0 {
             begun = Some((Instant::now(), cpu().others));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
         now = status(cluster, newcomer).await?;
     }
 
@@ -153,4 +153,4 @@ impl Moved {
 }
 
 /// Interval between requests about a node's progress.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_EVERY: Duration = Duration::from_millis(10);

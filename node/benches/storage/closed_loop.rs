@@ -76,6 +76,9 @@ pub(crate) fn puts(
     let usage = Usage::now();
     let written = system.written();
     let start = Instant::now();
+
+    // A put is first `in_flight`, until it is durable. It is then `held`, until the delay that the
+    // system has asked for is over. Only then is its writer `idle` again.
     let mut in_flight = VecDeque::<Waiting>::new();
     let mut held = BTreeMap::<(Instant, u64), Instant>::new();
     let mut idle = writers as u64;

@@ -1,10 +1,10 @@
 //! The systems for comparison with Shoal's store: redb alone, and the WAL alone, each with group
 //! commit.
 //!
-//! Shape: one thread commits all pending puts together while the next group gathers, as in Shoal's
-//! WAL. redb gets one transaction per group with `Durability::Immediate` (its default), the row key
-//! as key and the delta as value: a write of the same bytes without a read. The WAL gets the same
-//! records as Shoal's WAL, and its segments are released at once.
+//! Shape: one thread commits all pending puts together while the next ones accumulate, as in
+//! Shoal's WAL. redb gets one transaction per group with `Durability::Immediate` (its default), the
+//! row key as key and the delta as value: a write of the same bytes without a read. The WAL gets
+//! the same records as Shoal's WAL, and its segments are released at once.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};

@@ -21,7 +21,7 @@ pub(crate) struct Keys {
     /// Number of the last dot of each key; 0 if there is none.
     dots: Vec<u64>,
     next_dot: u64,
-    dice: ChaCha8Rng,
+    rng: ChaCha8Rng,
     value: Vec<u8>,
 }
 
@@ -34,11 +34,11 @@ pub(crate) struct Put {
 impl Keys {
     /// Creates `count` keys. A later generation has observed all puts of the earlier ones.
     pub(crate) fn new(count: usize, value_bytes: usize, generation: u64) -> Self {
-        let mut dice = ChaCha8Rng::seed_from_u64(generation);
+        let mut rng = ChaCha8Rng::seed_from_u64(generation);
         let mut value = vec![0; value_bytes];
-        dice.fill_bytes(&mut value);
+        rng.fill_bytes(&mut value);
         let dots_before = generation * GENERATION_DOTS;
-        Self { dots: vec![dots_before; count], next_dot: dots_before + 1, dice, value }
+        Self { dots: vec![dots_before; count], next_dot: dots_before + 1, rng, value }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -69,7 +69,7 @@ impl Keys {
     /// Creates a put to the key with this number.
     pub(crate) fn put(&mut self, index: usize) -> Outcome<Put> {
         if let Some(front) = self.value.first_chunk_mut() {
-            *front = self.dice.next_u64().to_be_bytes();
+            *front = self.rng.next_u64().to_be_bytes();
         }
         let dot = Dot { actor: SESSION, n: self.next_dot };
         let prev = std::mem::replace(&mut self.dots[index], dot.n);
@@ -98,13 +98,13 @@ impl Keys {
     pub(crate) fn shuffled(&mut self) -> Vec<usize> {
         let mut order: Vec<_> = (0..self.count()).collect();
         for at in (1..order.len()).rev() {
-            order.swap(at, self.dice.next_u64() as usize % (at + 1));
+            order.swap(at, self.rng.next_u64() as usize % (at + 1));
         }
         order
     }
 
     fn random_index(&mut self) -> usize {
-        self.dice.next_u64() as usize % self.dots.len()
+        self.rng.next_u64() as usize % self.dots.len()
     }
 }
 

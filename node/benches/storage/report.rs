@@ -7,7 +7,7 @@
 
 use crate::closed_loop::Measured;
 use crate::lasting::{Lasting, Opening, Restart};
-use crate::rounds::{Rounds, Totals, Who, per_second};
+use crate::rounds::{Rounds, SystemKind, Totals, per_second};
 
 pub(crate) fn print_rounds(rounds: &Rounds) {
     println!(
@@ -29,9 +29,9 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
         "LONGEST",
     ];
     let mut lines = vec![head.map(str::to_owned).to_vec()];
-    for ((who, writers), runs) in &rounds.puts {
-        let totals = rounds.totals.get(who).copied().unwrap_or_default();
-        lines.push(puts_line(rounds, *who, *writers, runs, totals));
+    for ((kind, writers), runs) in &rounds.puts {
+        let totals = rounds.totals.get(kind).copied().unwrap_or_default();
+        lines.push(puts_line(rounds, *kind, *writers, runs, totals));
     }
     print_table(&lines);
 
@@ -49,10 +49,10 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
         "WRITTEN / KEY+VALUE",
     ];
     let mut lines = vec![head.map(str::to_owned).to_vec()];
-    for (who, totals) in &rounds.totals {
+    for (kind, totals) in &rounds.totals {
         let per_put = |bytes: u64| format!("{:.0}", bytes as f64 / totals.puts.max(1) as f64);
         lines.push(vec![
-            who.name().into(),
+            kind.name().into(),
             totals.puts.to_string(),
             per_put(totals.written.wal),
             per_put(totals.written.databases),
@@ -69,10 +69,10 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
 
     println!("\nrandom reads, {} readers: medians over rounds", rounds.readers);
     let mut lines = vec![["SYSTEM", "OPS/S", "CPU us", "FROM MEMORY"].map(str::to_owned).to_vec()];
-    for (who, runs) in &rounds.reads {
+    for (kind, runs) in &rounds.reads {
         let of = |figure: &dyn Fn(&crate::shoal::Reads) -> f64| median(runs.iter().map(figure));
         lines.push(vec![
-            who.name().into(),
+            kind.name().into(),
             format!("{:.0}", of(&|reads| per_second(reads.count, reads.time))),
             format!(
                 "{:.2}",
@@ -86,14 +86,14 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
 
 fn puts_line(
     rounds: &Rounds,
-    who: Who,
+    kind: SystemKind,
     writers: usize,
     runs: &[Measured],
     totals: Totals,
 ) -> Vec<String> {
     let of = |figure: &dyn Fn(&Measured) -> f64| median(runs.iter().map(figure));
     // redb alone has no other files. For Shoal, the costs of the rows are those of the whole run.
-    let is_shoal = matches!(who, Who::Shoal | Who::ShoalSmall);
+    let is_shoal = matches!(kind, SystemKind::Shoal | SystemKind::ShoalSmall);
     let rows_cpu =
         if is_shoal { totals.rows_cpu_ns as f64 / totals.puts.max(1) as f64 } else { 0.0 };
     let own_cpu =
@@ -110,7 +110,7 @@ fn puts_line(
         |quantile: f64| format!("{:.0}", of(&|run| run.latency.value_at_quantile(quantile) as f64));
 
     vec![
-        who.name().into(),
+        kind.name().into(),
         writers.to_string(),
         format!("{:.0}", of(&|run| per_second(run.count, run.time))),
         format!("{:.1}", cpu / 1e3),
@@ -188,7 +188,7 @@ pub(crate) fn print_goals(rounds: Option<&Rounds>, lasting: Option<&Lasting>) {
     };
 
     if let Some(rounds) = rounds {
-        if let Some(ratio) = ratio(rounds, Who::Shoal, Who::Redb, 64) {
+        if let Some(ratio) = ratio(rounds, SystemKind::Shoal, SystemKind::Redb, 64) {
             goal(
                 "puts, 64 writers, over redb alone",
                 ">= 5".into(),
@@ -196,28 +196,31 @@ pub(crate) fn print_goals(rounds: Option<&Rounds>, lasting: Option<&Lasting>) {
                 ratio >= 5.0,
             );
         }
-        for (who, writers) in
-            [(Who::Shoal, 64), (Who::Shoal, 256), (Who::ShoalSmall, 64), (Who::ShoalSmall, 256)]
-        {
-            if let Some(ratio) = ratio(rounds, who, Who::RawWal, writers) {
-                let what = format!("puts, {writers} writers, over the WAL alone: {}", who.name());
+        for (kind, writers) in [
+            (SystemKind::Shoal, 64),
+            (SystemKind::Shoal, 256),
+            (SystemKind::ShoalSmall, 64),
+            (SystemKind::ShoalSmall, 256),
+        ] {
+            if let Some(ratio) = ratio(rounds, kind, SystemKind::RawWal, writers) {
+                let what = format!("puts, {writers} writers, over the WAL alone: {}", kind.name());
                 goal(&what, ">= 0.4".into(), format!("{ratio:.2}"), ratio >= 0.4);
             }
         }
-        for who in [Who::Shoal, Who::ShoalSmall] {
-            let longest_of = |who| {
+        for kind in [SystemKind::Shoal, SystemKind::ShoalSmall] {
+            let longest_of = |kind| {
                 rounds
                     .puts
                     .iter()
-                    .filter(|((of, _), _)| *of == who)
+                    .filter(|((of, _), _)| *of == kind)
                     .map(|(_, runs)| longest(runs))
                     .max()
             };
-            if let (Some(ours), Some(raw)) = (longest_of(who), longest_of(Who::RawWal)) {
+            if let (Some(ours), Some(raw)) = (longest_of(kind), longest_of(SystemKind::RawWal)) {
                 let ratio = ours as f64 / raw.max(1) as f64;
                 let measured = format!("{ratio:.1} ({} ms of {} ms)", ours / 1000, raw / 1000);
                 goal(
-                    &format!("longest put over the WAL's longest: {}", who.name()),
+                    &format!("longest put over the WAL's longest: {}", kind.name()),
                     "<= 20".into(),
                     measured,
                     ratio <= 20.0,
@@ -276,7 +279,7 @@ fn live_bytes(lasting: &Lasting) -> f64 {
 }
 
 /// Returns the median of the ratios within each round.
-fn ratio(rounds: &Rounds, of: Who, over: Who, writers: usize) -> Option<f64> {
+fn ratio(rounds: &Rounds, of: SystemKind, over: SystemKind, writers: usize) -> Option<f64> {
     let rate = |run: &Measured| per_second(run.count, run.time);
     let of = rounds.puts.get(&(of, writers))?;
     let over = rounds.puts.get(&(over, writers))?;

@@ -21,7 +21,7 @@ use crate::{Options, Outcome, disk};
 
 /// A measured system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Who {
+pub(crate) enum SystemKind {
     /// The WAL alone.
     RawWal,
     /// redb alone.
@@ -35,9 +35,9 @@ pub(crate) enum Who {
 /// The measurements of the run.
 pub(crate) struct Rounds {
     /// Measurements by system and number of writers, in the order of the rounds.
-    pub(crate) puts: BTreeMap<(Who, usize), Vec<Measured>>,
-    pub(crate) reads: BTreeMap<Who, Vec<Reads>>,
-    pub(crate) totals: BTreeMap<Who, Totals>,
+    pub(crate) puts: BTreeMap<(SystemKind, usize), Vec<Measured>>,
+    pub(crate) reads: BTreeMap<SystemKind, Vec<Reads>>,
+    pub(crate) totals: BTreeMap<SystemKind, Totals>,
     /// The cost of creating one put, without any system.
     pub(crate) key_making: Usage,
     /// Size of one key and value for a user.
@@ -72,9 +72,9 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Rounds> {
         pair_bytes: systems.shoal.1.pair_bytes(),
         readers: options.readers,
     };
-    for who in ALL {
+    for kind in ALL {
         // The warm-up creates and fills the first segment of each WAL.
-        let (system, keys) = systems.select(who);
+        let (system, keys) = systems.select(kind);
         puts(system, WARM_UP_WRITERS, End::Count(WARM_UP_COUNT), || Some(keys.random_put()))?;
     }
 
@@ -84,32 +84,32 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Rounds> {
             for run in 0..ALL.len() {
                 // The system after redb competes with redb's unfinished disk writes, so the order
                 // changes in each round.
-                let who = ALL[(run + round) % ALL.len()];
-                let (system, keys) = systems.select(who);
+                let kind = ALL[(run + round) % ALL.len()];
+                let (system, keys) = systems.select(kind);
                 let measured =
                     puts(system, *writers, End::After(time), || Some(keys.random_put()))?;
-                rounds.note(who, *writers, measured);
+                rounds.note(kind, *writers, measured);
             }
         }
-        for who in [Who::Redb, Who::Shoal, Who::ShoalSmall] {
-            let reads = systems.reads(who, options.readers, time)?;
+        for kind in [SystemKind::Redb, SystemKind::Shoal, SystemKind::ShoalSmall] {
+            let reads = systems.reads(kind, options.readers, time)?;
             println!(
                 "round {} reads {}: {:.0}/s",
                 round + 1,
-                who.name(),
+                kind.name(),
                 per_second(reads.count, reads.time)
             );
-            rounds.reads.entry(who).or_default().push(reads);
+            rounds.reads.entry(kind).or_default().push(reads);
         }
     }
 
-    for (who, (store, _)) in
-        [(Who::Shoal, &mut systems.shoal), (Who::ShoalSmall, &mut systems.small)]
+    for (kind, (store, _)) in
+        [(SystemKind::Shoal, &mut systems.shoal), (SystemKind::ShoalSmall, &mut systems.small)]
     {
         let usage = Usage::now();
         let written = store.written();
         store.flush()?;
-        let totals = rounds.totals.entry(who).or_default();
+        let totals = rounds.totals.entry(kind).or_default();
         totals.rows_cpu_ns += Usage::now().since(usage).rows_cpu_ns;
         totals.written.add(store.written().since(written));
         totals.flushed = store.flushed;
@@ -117,7 +117,7 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Rounds> {
     Ok(rounds)
 }
 
-impl Who {
+impl SystemKind {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::RawWal => "WAL alone",
@@ -129,18 +129,18 @@ impl Who {
 }
 
 impl Rounds {
-    fn note(&mut self, who: Who, writers: usize, measured: Measured) {
-        let runs = self.puts.entry((who, writers)).or_default();
+    fn note(&mut self, kind: SystemKind, writers: usize, measured: Measured) {
+        let runs = self.puts.entry((kind, writers)).or_default();
         println!(
             "round {} puts {writers:>3} writers {}: {:.0}/s, {:.1} us CPU, {} B written, longest {} us",
             runs.len() + 1,
-            who.name(),
+            kind.name(),
             per_second(measured.count, measured.time),
             measured.usage.cpu_ns as f64 / 1e3 / measured.count.max(1) as f64,
             measured.written.all() / measured.count.max(1),
             measured.latency.max(),
         );
-        let totals = self.totals.entry(who).or_default();
+        let totals = self.totals.entry(kind).or_default();
         totals.puts += measured.count;
         totals.rows_cpu_ns += measured.usage.rows_cpu_ns;
         totals.written.add(measured.written);
@@ -181,21 +181,21 @@ impl Systems {
         })
     }
 
-    fn select(&mut self, who: Who) -> (&mut dyn System, &mut Keys) {
-        match who {
-            Who::RawWal => (&mut self.raw_wal.0, &mut self.raw_wal.1),
-            Who::Redb => (&mut self.redb.0.commits, &mut self.redb.1),
-            Who::Shoal => (&mut self.shoal.0, &mut self.shoal.1),
-            Who::ShoalSmall => (&mut self.small.0, &mut self.small.1),
+    fn select(&mut self, kind: SystemKind) -> (&mut dyn System, &mut Keys) {
+        match kind {
+            SystemKind::RawWal => (&mut self.raw_wal.0, &mut self.raw_wal.1),
+            SystemKind::Redb => (&mut self.redb.0.commits, &mut self.redb.1),
+            SystemKind::Shoal => (&mut self.shoal.0, &mut self.shoal.1),
+            SystemKind::ShoalSmall => (&mut self.small.0, &mut self.small.1),
         }
     }
 
-    fn reads(&mut self, who: Who, readers: usize, time: Duration) -> Outcome<Reads> {
-        let (store, keys) = match who {
-            Who::RawWal => return Err("the WAL alone cannot be read".into()),
-            Who::Redb => return self.redb.0.reads(&mut self.redb.1, readers, time),
-            Who::Shoal => (&mut self.shoal.0, &mut self.shoal.1),
-            Who::ShoalSmall => (&mut self.small.0, &mut self.small.1),
+    fn reads(&mut self, kind: SystemKind, readers: usize, time: Duration) -> Outcome<Reads> {
+        let (store, keys) = match kind {
+            SystemKind::RawWal => return Err("the WAL alone cannot be read".into()),
+            SystemKind::Redb => return self.redb.0.reads(&mut self.redb.1, readers, time),
+            SystemKind::Shoal => (&mut self.shoal.0, &mut self.shoal.1),
+            SystemKind::ShoalSmall => (&mut self.small.0, &mut self.small.1),
         };
         store.reads(keys, readers, time)
     }
@@ -205,6 +205,7 @@ pub(crate) fn per_second(count: u64, time: Duration) -> f64 {
     count as f64 / time.as_secs_f64()
 }
 
-const ALL: [Who; 4] = [Who::RawWal, Who::Redb, Who::Shoal, Who::ShoalSmall];
+const ALL: [SystemKind; 4] =
+    [SystemKind::RawWal, SystemKind::Redb, SystemKind::Shoal, SystemKind::ShoalSmall];
 const WARM_UP_WRITERS: usize = 16;
 const WARM_UP_COUNT: u64 = 1_000;

@@ -27,8 +27,9 @@ pub(super) struct Keys {
     collections: Vec<Collection>,
     /// Counters and sets have a different prefix than registers.
     prefix: &'static str,
-    /// The requested `r` and `w`.
-    replies: (Option<u8>, Option<u8>),
+    /// The requested quorums, if they differ from the keyspace's.
+    r: Option<u8>,
+    w: Option<u8>,
     /// The keys that exist from the start, by number.
     first: Vec<Key>,
     /// The last version of each of these keys that this connection knows.
@@ -39,7 +40,7 @@ impl Keys {
     pub(super) async fn open(client: &Client, mix: Mix, args: &Args) -> Result<Self, Failure> {
         let keyspace = client.keyspace(args.keyspace.as_str()).await?;
         let spec = keyspace.info().spec;
-        let other = |wrong: &str| {
+        let unsuitable = |wrong: &str| {
             Failure::usage(format!("`{}` {wrong}", args.keyspace))
                 .hint("`shoal keyspace create NAME --conflict lww` creates a suitable one")
         };
@@ -60,10 +61,10 @@ impl Keys {
                 )));
             }
             KeyspaceKind::Merging { conflict: Conflict::Siblings, .. } => {
-                return Err(other("keeps siblings, where a put is a read and a write"));
+                return Err(unsuitable("keeps siblings, where a put is a read and a write"));
             }
             KeyspaceKind::Consistent if !is_conditional && !matches!(mix, Mix::Get | Mix::C) => {
-                return Err(other(
+                return Err(unsuitable(
                     "is consistent, and takes only the mixes replace, add, update, pair, transfer, get and c",
                 ));
             }
@@ -80,7 +81,7 @@ impl Keys {
                 if args.collections > 1
                     || mix.shares().iter().any(|(of, _)| *of == BenchAction::Scan) =>
             {
-                return Err(other("has no collections"));
+                return Err(unsuitable("has no collections"));
             }
             KeyspaceLayout::Key => Vec::new(),
         };
@@ -99,7 +100,8 @@ impl Keys {
             keyspace,
             collections,
             prefix,
-            replies: (args.r, args.w),
+            r: args.r,
+            w: args.w,
             first: Vec::new(),
             versions: vec![Cell::new(None); args.keys as usize],
         };
@@ -164,8 +166,7 @@ impl Keys {
     /// Reads the first documents whose `f0` is at least `least`, from the collection of a key.
     pub(super) async fn find(&self, number: u64, least: u32) -> Result<(), Error> {
         let query = self.collection(number).map_or_else(|| self.keyspace.find(), Collection::find);
-        let query =
-            self.replies.0.into_iter().fold(query, Scan::r).ge("f0", least).limit(FOUND_ROWS);
+        let query = self.r.into_iter().fold(query, Scan::r).ge("f0", least).limit(FOUND_ROWS);
         query.rows().try_collect::<Vec<_>>().await.map(drop)
     }
 
@@ -179,15 +180,16 @@ impl Keys {
             Some(collection) => collection.key(name)?,
             None => self.keyspace.key(name)?,
         };
-        let key = self.replies.0.map_or_else(|| key.clone(), |r| key.r(r));
-        Ok(self.replies.1.map_or_else(|| key.clone(), |w| key.w(w)))
+        let key = self.r.map_or_else(|| key.clone(), |r| key.r(r));
+        Ok(self.w.map_or_else(|| key.clone(), |w| key.w(w)))
     }
 
     /// Writes all initial keys without measuring, so that every get finds a value and every set has
     /// its elements.
     pub(super) async fn write_all(&self, mix: Mix, args: &Args) -> Result<(), Failure> {
         let rng = RefCell::new(ChaCha8Rng::seed_from_u64(u64::MAX));
-        // Elsewhere a patch creates its document, and needs no read.
+        // Under `delete_wins`, only a whole write creates a document. In other keyspaces a patch
+        // does, and needs no read.
         let is_whole = self.keyspace.info().spec.conflict() == Conflict::DeleteWins;
         let content = || {
             Ok::<Vec<Operation>, Error>(match mix.content() {
@@ -212,14 +214,13 @@ impl Keys {
             async |(chunk, versions)| {
                 for (key, version) in chunk.iter().zip(versions) {
                     for operation in &content()? {
-                        match operation
-                            .value()
-                            .filter(|_| self.keyspace.info().spec.kind.has_versions())
-                        {
-                            Some(value) => version.set(Some(
-                                key.versioned().put_value(value.clone(), Condition::Always).await?,
-                            )),
-                            None => drop(key.operate(operation.clone()).await?),
+                        let has_versions = self.keyspace.info().spec.kind.has_versions();
+                        if has_versions && let Some(value) = operation.value() {
+                            let versioned = key.versioned();
+                            let put = versioned.put_value(value.clone(), Condition::Always);
+                            version.set(Some(put.await?));
+                        } else {
+                            key.operate(operation.clone()).await?;
                         }
                     }
                 }

@@ -64,6 +64,8 @@ impl Measured {
         since_start: Duration,
         done: Result<Duration, String>,
     ) {
+        // Find the second in the timeline, after those of earlier rounds. Seconds without an
+        // operation get an empty entry.
         let round = self.rounds.len();
         let first = self
             .timeline

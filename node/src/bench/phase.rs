@@ -117,6 +117,8 @@ impl Phase {
                 keys.replace(self.own_key(number, &mut rng), value::bytes(bytes.clone())).await
             } else if action == BenchAction::Pair {
                 let first = self.own_key(number, &mut rng);
+
+                // The second key is this client's next one, so no two clients share a key.
                 let clients = u64::from(self.args.clients);
                 let second = (first + clients) % (u64::from(self.args.keys) / clients * clients);
                 keys.replace_pair([first, second], value::bytes(bytes.clone())).await

@@ -13,10 +13,10 @@ use crate::terminal::output::{Output, note, plural};
 pub(super) fn print(
     args: &Args,
     pids: &[u32],
-    subjects: &[Workload],
+    workloads: &[Workload],
     out: &mut Output,
 ) -> Result<(), Failure> {
-    for Workload { mix, measured, .. } in subjects {
+    for Workload { mix, measured, .. } in workloads {
         let name = mix.name();
         let reached = per_second(measured);
         if let Some(error) = &measured.last_error {
@@ -33,9 +33,9 @@ pub(super) fn print(
     }
 
     if out.is_json() {
-        return subjects
+        return workloads
             .iter()
-            .try_for_each(|subject| out.document(&document(args, pids, subject)));
+            .try_for_each(|workload| out.document(&document(args, pids, workload)));
     }
 
     let rounds = plural(args.rounds, "round");
@@ -61,7 +61,7 @@ pub(super) fn print(
         "ALLOCS",
         "LOOPBACK B",
     ];
-    let rows = subjects.iter().flat_map(|subject| rows(subject, !pids.is_empty()));
+    let rows = workloads.iter().flat_map(|workload| rows(workload, !pids.is_empty()));
     out.table(&std::iter::once(head.map(str::to_owned).to_vec()).chain(rows).collect::<Vec<_>>())
 }
 
@@ -108,10 +108,19 @@ fn document(args: &Args, pids: &[u32], Workload { mix, measured, .. }: &Workload
     let actions: Map<_, _> =
         measured.actions.iter().map(|(a, latency)| (a.name().into(), summary(latency))).collect();
     json!({
-        "op": mix.name(), "clients": args.clients, "connections": args.connections, "keys": args.keys,
-        "value_bytes": args.value_bytes, "rate": args.rate, "count": measured.count(), "errors": measured.errors,
-        "seconds": measured.time.as_secs_f64(), "ops_per_s": per_second(measured), "rounds_ops_per_s": measured.rounds,
-        "latency_us": summary(&measured.latency()), "actions_latency_us": actions,
+        "op": mix.name(),
+        "clients": args.clients,
+        "connections": args.connections,
+        "keys": args.keys,
+        "value_bytes": args.value_bytes,
+        "rate": args.rate,
+        "count": measured.count(),
+        "errors": measured.errors,
+        "seconds": measured.time.as_secs_f64(),
+        "ops_per_s": per_second(measured),
+        "rounds_ops_per_s": measured.rounds,
+        "latency_us": summary(&measured.latency()),
+        "actions_latency_us": actions,
         "client_cpu_us_per_op": per_operation(usage.client_ns, measured) / 1e3,
         "nodes_cpu_us_per_op": nodes(per_operation(usage.nodes_ns, measured) / 1e3),
         "nodes_written_bytes_per_op": nodes(per_operation(usage.nodes_written, measured)),
@@ -123,13 +132,23 @@ fn document(args: &Args, pids: &[u32], Workload { mix, measured, .. }: &Workload
 
 fn moment(Second { round, began, latency, errors }: &Second) -> Json {
     let unix_s = began.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-    json!({ "round": round + 1, "unix_s": unix_s, "errors": errors, "latency_us": summary(latency) })
+    json!({
+        "round": round + 1,
+        "unix_s": unix_s,
+        "errors": errors,
+        "latency_us": summary(latency),
+    })
 }
 
 fn summary<C: Counter>(latency: &Histogram<C>) -> Json {
     let at = |quantile| latency.value_at_quantile(quantile);
     json!({
-        "count": latency.len(), "mean": latency.mean(), "p50": at(0.5), "p90": at(0.9), "p99": at(0.99), "p999": at(0.999),
+        "count": latency.len(),
+        "mean": latency.mean(),
+        "p50": at(0.5),
+        "p90": at(0.9),
+        "p99": at(0.99),
+        "p999": at(0.999),
         "max": latency.max(),
     })
 }

@@ -1,6 +1,7 @@
 //! `shoal backup` and `shoal restore`: copy a cluster's data into a repository, and from there into
 //! any cluster.
 //!
+//! A backup is not a copy of a node's files: it has plain records, which are read through a quorum.
 //! Shape: a *repository* is a directory or a prefix in S3. It holds *chains*: a full backup, and
 //! incremental ones that each build on the one before. `create` reads each `partition` into a
 //! `writer`, and publishes the `manifest` last. `restore` writes the `merge` of a chain as new
@@ -229,9 +230,19 @@ fn print(backups: &[BackupSummary], out: &mut Output) -> Result<(), Failure> {
         let kind = if backup.parent.is_some() { "incremental" } else { "full" };
         if out.is_json() {
             out.document(&json!({
-                "id": backup.id, "type": kind, "parent": backup.parent, "status": status, "damage": backup.damage,
-                "began_at": backup.began_at, "ended_at": backup.ended_at, "records": records, "deleted": deleted,
-                "bytes": bytes, "stored_bytes": stored_bytes, "left_out": backup.left_out.len(), "keyspaces": backup.keyspaces,
+                "id": backup.id,
+                "type": kind,
+                "parent": backup.parent,
+                "status": status,
+                "damage": backup.damage,
+                "began_at": backup.began_at,
+                "ended_at": backup.ended_at,
+                "records": records,
+                "deleted": deleted,
+                "bytes": bytes,
+                "stored_bytes": stored_bytes,
+                "left_out": backup.left_out.len(),
+                "keyspaces": backup.keyspaces,
             }))?;
         }
         let bytes = HumanBytes(bytes);

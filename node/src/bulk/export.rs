@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use shoal_client::{Error, Keyspace, Scan, View};
+use shoal_client::{Error, Keyspace, View};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::id::PARTITIONS_COUNT;
 use shoal_server::json::record;
@@ -125,10 +125,11 @@ async fn copy(
     target: &mut impl ExportSink,
 ) -> Result<ExportState, Failure> {
     let scan_from = |partition, cursor| {
-        let mut scan = WholeScan::new(
-            args.r.into_iter().fold(keyspace.scan_partition(partition), Scan::r),
-            cursor,
-        );
+        let mut rows = keyspace.scan_partition(partition);
+        if let Some(r) = args.r {
+            rows = rows.r(r);
+        }
+        let mut scan = WholeScan::new(rows, cursor);
         scan.can_list = !keyspace.info().spec.kind.has_votes();
         scan
     };

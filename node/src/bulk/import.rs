@@ -52,7 +52,7 @@ use input::Input;
 use ledger::{ImportProgress, Ledger};
 use lines::Lines;
 use plan::{Counters, ValuesAs};
-pub(crate) use refusal::may_pass;
+pub(crate) use refusal::is_transient;
 use survey::InputSurvey;
 
 /// Write the rows of a CSV, TSV, JSON or NDJSON file into a keyspace.
@@ -219,7 +219,12 @@ fn report(args: &Args, counts: &LineCounts, out: &mut Output) -> Result<(), Fail
     let LineCounts { lines, imported, skipped, expired, obsolete, failed } = *counts;
     if out.is_json() {
         out.document(&json!({
-            "lines": lines, "imported": imported, "skipped": skipped, "expired": expired, "obsolete": obsolete, "failed": failed,
+            "lines": lines,
+            "imported": imported,
+            "skipped": skipped,
+            "expired": expired,
+            "obsolete": obsolete,
+            "failed": failed,
         }))?;
     } else if args.if_absent {
         note(format_args!(
@@ -260,14 +265,14 @@ pub(crate) struct Import<'a> {
 }
 
 impl<'a> Import<'a> {
-    /// Starts or continues the import whose progress is stored in `memory`.
+    /// Starts or continues the import whose progress is stored in `ledger_path`.
     pub(crate) fn open(
         connect: &'a Connect,
         client: Client,
         keyspace: Keyspace,
-        memory: &Path,
+        ledger_path: &Path,
     ) -> Result<Self, Failure> {
-        let ledger = Ledger::open(memory, &scope(connect, &keyspace)?)?;
+        let ledger = Ledger::open(ledger_path, &scope(connect, &keyspace)?)?;
         let applier = Applier::new(connect, client, keyspace, ledger);
         Ok(Self {
             applier,
@@ -326,7 +331,7 @@ impl<'a> Import<'a> {
         if let Some(progress) = resumed {
             lines.skip(&progress)?;
         }
-        let done = self.rest(lines, &mut counts).await;
+        let done = self.apply_remaining(lines, &mut counts).await;
         self.bar.finish_and_clear();
         done.map(|()| counts)
     }
@@ -337,34 +342,32 @@ impl<'a> Import<'a> {
         self.applier.ledger().finish()
     }
 
-    async fn rest<R: Read>(
+    async fn apply_remaining<R: Read>(
         &self,
         mut lines: Lines<R>,
         counts: &mut LineCounts,
     ) -> Result<(), Failure> {
-        let mut flight = FuturesOrdered::new();
+        let mut applying = FuturesOrdered::new();
         let mut keys_in_flight = VecDeque::new();
         loop {
             let chunk = self.chunk(&mut lines)?;
             let is_last = chunk.lines.is_empty() && chunk.outcomes.is_empty();
 
-            let waits = |keys_in_flight: &VecDeque<BTreeSet<_>>| {
-                let must_be_empty =
-                    is_last || keys_in_flight.iter().any(|keys| !keys.is_disjoint(&chunk.keys));
-                keys_in_flight.len() >= if must_be_empty { 1 } else { self.in_flight }
-            };
-            while waits(&keys_in_flight)
-                && let Some(outcomes) = flight.next().await
+            // Wait until this chunk may start. If it shares a key with a running one, that one must
+            // end first, so that the lines of a key are applied in order. At the end of the input,
+            // all must end.
+            while must_wait(&keys_in_flight, &chunk, is_last, self.in_flight)
+                && let Some(outcomes) = applying.next().await
             {
                 keys_in_flight.pop_front();
-                self.settle(outcomes, counts)?;
+                self.record_outcomes(outcomes, counts)?;
             }
 
             if is_last {
                 return Ok(());
             }
             keys_in_flight.push_back(chunk.keys.clone());
-            flight.push_back(self.applier.apply(chunk));
+            applying.push_back(self.applier.apply(chunk));
         }
     }
 
@@ -387,6 +390,7 @@ impl<'a> Import<'a> {
                 record.collection.clone_from(&self.collection);
             }
             match (record, chunk.lines.last_mut()) {
+                // A key with several types has a line for each. They are applied as one record.
                 (Ok((Some(record), _)), Some(last)) if last.continues_in(line.number, &record) => {
                     last.add_type(line.number, record);
                     last.counters = self.applier.counters_of(&last.record);
@@ -420,15 +424,15 @@ impl<'a> Import<'a> {
     }
 
     /// Reports the outcomes of a chunk and stores the progress.
-    fn settle(
+    fn record_outcomes(
         &self,
         outcomes: Result<(ImportProgress, Vec<LineOutcome>), Failure>,
         counts: &mut LineCounts,
     ) -> Result<(), Failure> {
         let (mut progress, outcomes) = outcomes.map_err(|failure| match failure.code() {
             "config" => failure,
-            "quota_exceeded" => failure.or_hint(GOES_ON),
-            _ => failure.hint(GOES_ON),
+            "quota_exceeded" => failure.or_hint(CONTINUE_HINT),
+            _ => failure.hint(CONTINUE_HINT),
         })?;
         for (line, outcome) in outcomes {
             match outcome {
@@ -506,8 +510,22 @@ fn hash(text: &str) -> [u8; 16] {
     hash
 }
 
+/// Returns whether the oldest running chunk must end before `next` starts.
+fn must_wait(
+    keys_in_flight: &VecDeque<BTreeSet<(Bytes, Bytes)>>,
+    next: &LineChunk,
+    is_last: bool,
+    in_flight_max: usize,
+) -> bool {
+    if is_last || keys_in_flight.iter().any(|keys| !keys.is_disjoint(&next.keys)) {
+        !keys_in_flight.is_empty()
+    } else {
+        keys_in_flight.len() >= in_flight_max
+    }
+}
+
 /// Creates the error for stored progress that belongs to another import.
-fn another(path: &Path) -> Failure {
+fn foreign_ledger(path: &Path) -> Failure {
     Failure::new(
         CONFIG,
         format!("{} belongs to the import of another file or keyspace", path.display()),
@@ -515,7 +533,7 @@ fn another(path: &Path) -> Failure {
     .hint("choose another file with --resume, or delete this one")
 }
 
-const GOES_ON: &str = "nothing is lost; run the same command again to continue";
+const CONTINUE_HINT: &str = "nothing is lost; run the same command again to continue";
 /// Lines per request: enough to share its cost, few enough for a response within milliseconds.
 const CHUNK_LINES: usize = 100;
 /// A chunk is closed after this many bytes; even with the longest line it fits into a frame of 16

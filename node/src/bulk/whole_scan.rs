@@ -1,9 +1,13 @@
 //! The scan of a whole partition, for an export or a backup.
 //!
-//! Saving a row takes longer than writing it, so a writer could add keys ahead of the cursor for
-//! ever. Listing keys is faster than both. So a scan that stays long in one partition lists the
-//! rest of its keys, and then leaves out newer ones. It also looks up the last key of its
-//! collection and of its partition, and ends each there. This needs neither memory nor speed.
+//! Saving a row takes longer than writing it. So a writer that keeps adding keys ahead of the
+//! cursor could keep the scan from ever ending. Keys that are newer than the scan need not be
+//! saved, and a long scan finds them in two ways:
+//! - It lists the remaining keys, which is faster than writing them, and then leaves out all others
+//!   (`Listing`).
+//! - It looks up the last key of its collection and of its partition, and ends each there. This
+//!   needs no memory, and works however fast the writer is.
+//!
 //! Invariant: a row is left out only if a complete page found its key absent after the scan had
 //! begun.
 
@@ -58,6 +62,7 @@ impl WholeScan {
 
     /// Returns the next rows, for `saved`. The last page has no cursor.
     pub(crate) async fn page(&mut self) -> Result<Page<EncodedRow>, Error> {
+        // A listing that the scan has passed is of no more use. Another one may follow.
         if self.can_list && self.listing.is_none() && self.pages_count >= UNLISTED_PAGES_MAX {
             self.listing = Some(Listing::read(self.scan.clone()).await?);
             self.pages_count = 0;

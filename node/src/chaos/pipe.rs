@@ -112,5 +112,7 @@ pub(crate) async fn forward_orders(node: &Stopper) {
 
 static ANTI_ENTROPY: Notify = Notify::const_new();
 
-/// Guess: a multiple of what a process needs to start on a busy machine.
+/// How long the parent waits for a confirmation. Guess: a multiple of what a process needs to start
+/// on a busy machine. With less, it may go on before a fault applies; with more, a suspended node
+/// holds it up for longer.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(10);

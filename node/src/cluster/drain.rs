@@ -35,7 +35,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         if member.is_some_and(|member| member.presence == Presence::Parted) {
             break;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_EVERY).await;
     }
     if out.is_json() {
         return out.document(&json!({ "node": node.to_string(), "may_be_stopped": true }));
@@ -46,28 +46,29 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     ))
 }
 
-/// Fails unless the cluster can do without the node within `PATIENCE`.
+/// Fails unless the cluster can do without the node within `WAIT_MAX`.
 async fn check_may_stop(client: &Client, node: NodeId, name: &str) -> Result<(), Failure> {
     let began = Instant::now();
     loop {
         let is_rebalancing = client.layouts().await?.active.len() > 1;
         let status = client.status().await?;
         let unneeded = unneeded(&status.members, &client.list_keyspaces().await?, node);
-        let mut reason = objection(&status, &unneeded, is_rebalancing);
+        let mut reason = reason_to_wait(&status, &unneeded, is_rebalancing);
         if reason.is_none() {
             reason =
                 client.member_views().await?.iter().find_map(|view| missing_link(view, &unneeded));
         }
         let Some(reason) = reason else { return Ok(()) };
-        if began.elapsed() >= PATIENCE {
+        if began.elapsed() >= WAIT_MAX {
             return Err(Failure::new(NOT_SERVING, format!("{name} was not drained: {reason}"))
                 .hint("bring the other nodes back first; with --force, requests can fail while this one is stopped"));
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_EVERY).await;
     }
 }
 
-/// Returns a node, and the members of the regions that it shares no quorum with.
+/// Returns the nodes whose state does not matter for stopping `node`: that node itself, and the
+/// members of the regions that it shares no quorum with.
 fn unneeded(members: &[MemberStatus], keyspaces: &[KeyspaceInfo], node: NodeId) -> Vec<NodeId> {
     let own = members.iter().find(|member| member.endpoint.node == node);
     let region = own.map_or("", |own| own.endpoint.region.as_str());
@@ -81,6 +82,8 @@ fn unneeded(members: &[MemberStatus], keyspaces: &[KeyspaceInfo], node: NodeId) 
 
     // A region that is cut off from two others is no part of their majority.
     let is_cut_off = !far.iter().any(|member| member.is_reachable());
+
+    // Only keyspaces whose quorums span regions depend on the nodes of other regions.
     let spread = keyspaces
         .iter()
         .filter(|info| info.spec.class.is_spread)
@@ -97,7 +100,7 @@ fn unneeded(members: &[MemberStatus], keyspaces: &[KeyspaceInfo], node: NodeId) 
 }
 
 /// Returns why the node should not be stopped now.
-fn objection(status: &Status, unneeded: &[NodeId], is_rebalancing: bool) -> Option<String> {
+fn reason_to_wait(status: &Status, unneeded: &[NodeId], is_rebalancing: bool) -> Option<String> {
     let others = || {
         status
             .members
@@ -130,11 +133,12 @@ fn missing_link(view: &MemberView, unneeded: &[NodeId]) -> Option<String> {
 /// A region with fewer members needs the others to confirm a restart
 /// (docs/design/regions.md#starting-in-a-split).
 const SELF_CONFIRMING_COUNT_MIN: usize = 3;
-/// Time for which a refusal is put off. Guess: enough for a node that has just restarted to be
-/// confirmed.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long the command waits for the cluster to become complete, before it refuses. Guess: enough
+/// for a node that has just restarted to be confirmed. With less, a rolling restart is refused
+/// between two nodes; with more, a real refusal comes later.
+const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Interval between checks whether the node is ready.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const POLL_EVERY: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
 mod tests {

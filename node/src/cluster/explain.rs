@@ -89,7 +89,10 @@ fn print(known: &ExplainedKey<'_>, address: &Address, out: &mut Output) -> Resul
     for (hint, delta) in &known.hints {
         let holder = known.name(hint.holder);
         let target = known.name(hint.target);
-        out.line(format_args!("hint      {holder} keeps for {target}: {}", kept(known, delta)))?;
+        out.line(format_args!(
+            "hint      {holder} keeps for {target}: {}",
+            hint_text(known, delta)
+        ))?;
     }
     known.pending_handoffs.iter().try_for_each(|(target, by)| {
         out.line(format_args!(
@@ -167,9 +170,9 @@ fn replaced(known: &ExplainedKey<'_>, old: Dot, content: &str, by: &[Dot]) -> St
 }
 
 /// Formats a hint: its content and the writes that it had observed.
-fn kept(known: &ExplainedKey<'_>, delta: &Object) -> String {
+fn hint_text(known: &ExplainedKey<'_>, delta: &Object) -> String {
     let live = delta.live();
-    let mut said = live
+    let mut text = live
         .iter()
         .map(|piece| excerpt(&known.content(piece), CONTENT_CHARS))
         .collect::<Vec<_>>()
@@ -178,11 +181,11 @@ fn kept(known: &ExplainedKey<'_>, delta: &Object) -> String {
         let seen = ranges_text(known, Gone::of(delta).before(*dot));
         let seen = if seen.is_empty() { "nothing" } else { &seen };
         // Writing to a string cannot fail.
-        let _ = write!(said, " ({}, having seen {seen})", dot_text(known, *dot));
+        let _ = write!(text, " ({}, having seen {seen})", dot_text(known, *dot));
     } else {
-        let _ = write!(said, " ({})", ranges_text(known, delta.context().ranges()));
+        let _ = write!(text, " ({})", ranges_text(known, delta.context().ranges()));
     }
-    said
+    text
 }
 
 /// Formats the first ranges of writes; an object can have hundreds of thousands.
@@ -300,7 +303,7 @@ mod tests {
         assert_eq!(column(&content, 1), ["s-abcd:1", "s-abcd:2"]);
         assert_eq!(column(&content, 3), ["n1 n2", "n1"]);
         assert_eq!(column(&content, 4), ["at most n1:1", "at most n1:1"]);
-        assert_eq!(kept(&known, &known.hints[0].1), "3 (s-abcd:2, having seen n1:1)");
+        assert_eq!(hint_text(&known, &known.hints[0].1), "3 (s-abcd:2, having seen n1:1)");
         assert_eq!(known.outdated(), []);
     }
 

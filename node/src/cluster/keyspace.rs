@@ -270,6 +270,9 @@ async fn drop_keyspace(
         let failure = Failure::usage(format!("keyspace {name} has {keys}; nothing was dropped"));
         return Err(failure.hint("--yes drops it without confirmation"));
     }
+
+    // The question may have been open for long. The answer holds only for the keyspace that was
+    // counted.
     if client.show_keyspace(name).await?.id != keyspace.info().id {
         return Err(Failure::usage(format!(
             "keyspace {name} was created again meanwhile; nothing was dropped"

@@ -20,7 +20,7 @@ use shoal_server::json::reports;
 
 use super::region::zone_text;
 use super::transfer::line;
-use super::waiting::settled;
+use super::waiting::wait_until_settled;
 use crate::connection::Connect;
 use crate::terminal::failure::{Failure, NOT_FOUND, NOT_SERVING};
 use crate::terminal::output::{Output, confirms, note, plural, plural_as};
@@ -149,17 +149,13 @@ pub(super) async fn apply(
     change: LayoutChange,
     waits: bool,
 ) -> Result<Layouts, Failure> {
+    // The nodes that the change is about must themselves confirm that it is complete.
     let named = if let LayoutChange::Set { node, .. } = &change {
         vec![*node]
     } else if waits && matches!(change, LayoutChange::Commit) {
-        client
-            .layouts()
-            .await?
-            .nodes
-            .iter()
-            .filter(|one| one.staged.is_some())
-            .map(|one| one.node)
-            .collect()
+        let layouts = client.layouts().await?;
+        let staged = layouts.nodes.iter().filter(|node| node.staged.is_some());
+        staged.map(|node| node.node).collect()
     } else {
         Vec::new()
     };
@@ -170,7 +166,7 @@ pub(super) async fn apply(
             }
             failure => failure,
         })?;
-    if waits { settled(client, &named).await } else { Ok(layouts) }
+    if waits { wait_until_settled(client, &named).await } else { Ok(layouts) }
 }
 
 async fn accept_data_loss(client: &Client, yes: bool, out: &mut Output) -> Result<(), Failure> {
@@ -206,7 +202,11 @@ pub(crate) fn unaccepted_losses(status: Status) -> Vec<String> {
 
 /// Takes a node out of the layout, and waits until the others have its data. A running node hands
 /// its data over; that of a stopped one is copied from the other replicas.
-pub(crate) async fn let_go(client: &Client, name: &str, is_running: bool) -> Result<(), Failure> {
+pub(crate) async fn remove_from_layout(
+    client: &Client,
+    name: &str,
+    is_running: bool,
+) -> Result<(), Failure> {
     let node = node_id(client.status().await?.cluster, name);
     if is_running {
         until_member(client, name).await?;
@@ -216,7 +216,7 @@ pub(crate) async fn let_go(client: &Client, name: &str, is_running: bool) -> Res
         until_down(client, node).await?;
         client.change_layout(LayoutChange::Remove { node, accept_data_loss: false }).await?;
     }
-    settled(client, &[]).await.map(drop)
+    wait_until_settled(client, &[]).await.map(drop)
 }
 
 /// Waits until a new node is in the layout. A node serves some seconds before that.
@@ -224,7 +224,7 @@ pub(crate) async fn until_member(client: &Client, name: &str) -> Result<(), Fail
     let node = node_id(client.status().await?.cluster, name);
     let joined = async {
         while !has_role(client, node).await? {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
         Ok(())
     };
@@ -275,7 +275,7 @@ async fn until_known(client: &Client, wanted: &str) {
         if std::mem::take(&mut is_first) {
             note(format_args!("waiting for {wanted}, which the cluster does not know yet"));
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_EVERY).await;
     }
 }
 
@@ -289,7 +289,7 @@ pub(super) async fn until_down(client: &Client, node: NodeId) -> Result<(), Fail
     };
     let decided = async {
         while client.status().await?.members.iter().any(is_undecided) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
         Ok(())
     };
@@ -346,6 +346,8 @@ pub(super) async fn print(
     out.line("")?;
     out.table(&table(layouts))?;
     unusable(layouts, out)?;
+
+    // Warn of a region with exactly two zones: one of them has most replicas of each key.
     let holders = layouts.nodes.iter().filter(|node| node.partitions.1 > 0);
     let zones: BTreeSet<_> = holders
         .filter_map(|node| node.role.as_ref())
@@ -466,9 +468,11 @@ fn name(layouts: &Layouts, node: NodeId) -> String {
 /// Position of the column with the size of the data.
 const BYTES_COLUMN: usize = 6;
 /// Interval between checks of a node.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const POLL_EVERY: Duration = Duration::from_millis(250);
 /// Time in which a new node joins, unless the cluster waits for something. Guess: a multiple of the
-/// usual time.
+/// usual time. A shorter time gives up on slow nodes; a longer one reports a wrong name later.
 const JOINED_WITHIN: Duration = Duration::from_secs(60);
-/// Time after which gossip has declared a dead node down. Guess: a multiple of the usual time.
+/// Time after which gossip has declared a dead node down. Guess: a multiple of the usual time. With
+/// less, the removal of a node that has just failed is refused; with more, other refusals come
+/// later.
 const DOWN_WITHIN: Duration = Duration::from_secs(30);

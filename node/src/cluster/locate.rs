@@ -48,14 +48,24 @@ pub(crate) async fn ring(
         let nodes: Vec<_> = rows
             .map(|(node, share)| {
                 json!({
-                    "name": node.name, "node": node.node.to_string(), "zone": node.zone, "weight": node.weight, "region": node.region,
-                    "addresses": node.addresses, "alive": alive.get(&node.node), "partitions": share.held, "first_of": share.first,
+                    "name": node.name,
+                    "node": node.node.to_string(),
+                    "zone": node.zone,
+                    "weight": node.weight,
+                    "region": node.region,
+                    "addresses": node.addresses,
+                    "alive": alive.get(&node.node),
+                    "partitions": share.held,
+                    "first_of": share.first,
                 })
             })
             .collect();
         let document = json!({
-            "keyspace": args.keyspace.as_str(), "partitions": routes.preference.len(), "replicas": class.n,
-            "view": routes.view.to_string(), "nodes": nodes,
+            "keyspace": args.keyspace.as_str(),
+            "partitions": routes.preference.len(),
+            "replicas": class.n,
+            "view": routes.view.to_string(),
+            "nodes": nodes,
         });
         return out.document(&document);
     }
@@ -100,12 +110,19 @@ pub(crate) async fn locate(
     if out.is_json() {
         let list = nodes.iter().enumerate().map(|(at, node)| {
             json!({
-                "name": node.name, "node": node.node.to_string(), "zone": node.zone, "addresses": node.addresses,
-                "alive": alive.get(&node.node), "role": role(at), "region": node.region,
+                "name": node.name,
+                "node": node.node.to_string(),
+                "zone": node.zone,
+                "addresses": node.addresses,
+                "alive": alive.get(&node.node),
+                "role": role(at),
+                "region": node.region,
             })
         });
         let document = json!({
-            "address": args.address.to_string(), "partition": partition, "preference": list.collect::<Vec<_>>(),
+            "address": args.address.to_string(),
+            "partition": partition,
+            "preference": list.collect::<Vec<_>>(),
         });
         return out.document(&document);
     }
@@ -127,8 +144,12 @@ pub(crate) async fn locate(
 /// Returns the most replicas of a key, in all regions together.
 pub(crate) fn replicas_max(info: &KeyspaceInfo) -> usize {
     let class = info.spec.class;
-    usize::from(class.n)
-        * info.area.as_ref().filter(|_| !class.is_spread).map_or(1, |area| area.regions.len())
+    // A consistent keyspace spreads its `n` replicas over its regions. Others have `n` in each.
+    let regions_count = match &info.area {
+        Some(area) if !class.is_spread => area.regions.len(),
+        Some(_) | None => 1,
+    };
+    usize::from(class.n) * regions_count
 }
 
 /// Number of partitions of a node.

@@ -89,27 +89,27 @@ fn views_table(views: &[MemberView]) -> Vec<Vec<String>> {
 }
 
 fn round_trip(member: &MemberStatus) -> String {
-    let is_told = member.linked && member.liveness == Liveness::Alive;
+    let is_current = member.linked && member.liveness == Liveness::Alive;
     let time = member
         .round_trip_us
-        .filter(|_| is_told)
+        .filter(|_| is_current)
         .map(|us| format!(", {:.1} ms", f64::from(us) / 1_000.0));
     time.unwrap_or_default()
 }
 
 fn state(viewer: NodeId, member: &MemberStatus) -> String {
-    let going = match member.presence {
+    let leaving = match member.presence {
         Presence::Stays => "",
         Presence::Parting => ", parting",
         Presence::Parted => ", may be stopped",
     };
     if member.endpoint.node == viewer {
-        return format!("itself{going}");
+        return format!("itself{leaving}");
     }
     let link = if member.linked || member.liveness != Liveness::Alive { "" } else { ", no link" };
     format!(
         "{}{link}{}",
         reports::state_word(member.liveness),
-        if member.liveness.is_live() { going } else { "" }
+        if member.liveness.is_live() { leaving } else { "" }
     )
 }

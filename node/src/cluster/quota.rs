@@ -41,8 +41,8 @@ pub(crate) async fn run(
         Command::Set { scope, bytes } => {
             let mut all = client.set_quota(&scope, bytes).await?;
             all.retain(|info| info.scope == scope);
-            // The first round of a new quota runs before the stores have flushed, so its 0 says
-            // nothing.
+            // A new quota is first measured before the stores have flushed their writes. So a use
+            // of 0 may be wrong, and is shown as unknown.
             for info in all.iter_mut() {
                 info.used_bytes = info.used_bytes.filter(|bytes| *bytes > 0);
             }

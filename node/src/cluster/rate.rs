@@ -41,7 +41,12 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let mut views = client.repair().await?;
     views.sort_by(|one, other| one.name.cmp(&other.name));
     if out.is_json() {
-        let node = |view: &RepairView| json!({ "name": view.name, "rate": view.report.as_ref().map(reports::rate) });
+        let node = |view: &RepairView| {
+            json!({
+                "name": view.name,
+                "rate": view.report.as_ref().map(reports::rate),
+            })
+        };
         return out.document(&views.iter().map(node).collect::<Vec<_>>());
     }
     let head = ["NODE", "BYTES", "OBJECTS"].map(str::to_owned).to_vec();

@@ -13,7 +13,7 @@ use shoal_server::json::reports::RegionsDocument;
 
 use super::layout::{self, Wait};
 use super::status::or_dash;
-use super::waiting::{NOTE_PERIOD, patiently};
+use super::waiting::{NOTE_PERIOD, retry_during_outage};
 use crate::connection::{Connect, seconds};
 use crate::terminal::failure::{Failure, INCOMPLETE, NOT_FOUND, SYSTEM};
 use crate::terminal::output::{Output, note, plural};
@@ -122,13 +122,8 @@ pub(crate) async fn region(
             (LayoutChange::SetArea(area.with_regions(regions)), wait)
         }
         RegionCommand::Remove { region, accept_data_loss, wait } => {
-            for member in client
-                .status()
-                .await?
-                .members
-                .iter()
-                .filter(|member| member.endpoint.region == region)
-            {
+            let members = client.status().await?.members;
+            for member in members.iter().filter(|member| member.endpoint.region == region) {
                 layout::until_down(&client, member.endpoint.node).await?;
             }
             if accept_data_loss {
@@ -167,17 +162,21 @@ pub(crate) async fn area(
         ]);
         if out.is_json() {
             let Area { name, regions, is_confined, .. } = area;
-            out.document(
-                &json!({ "name": name, "regions": regions, "consistent_regions": consistent, "confined": is_confined, "keyspaces": keyspaces }),
-            )?;
+            out.document(&json!({
+                "name": name,
+                "regions": regions,
+                "consistent_regions": consistent,
+                "confined": is_confined,
+                "keyspaces": keyspaces,
+            }))?;
         }
     }
     if out.is_json() { Ok(()) } else { out.table(&rows) }
 }
 
 impl AreaChange {
-    /// Returns the changed area of a keyspace, if this changes anything. No other keyspace may
-    /// move with it.
+    /// Returns the changed area of a keyspace, if this changes anything. No other keyspace may move
+    /// with it.
     pub(super) async fn own_area(
         &self,
         client: &Client,
@@ -316,13 +315,15 @@ async fn sync(
         RegionSync { id: getrandom::u64().map_err(|error| Failure::new(SYSTEM, error))?, from };
     let began = Instant::now();
     let mut note_after = NOTE_PERIOD;
-    // A walk that begins before the hints are delivered can miss their writes.
+    // First wait until all hints are delivered, then for anti-entropy between the regions. An
+    // exchange that began earlier could miss the writes in those hints.
     let mut step = SyncStep::Hints;
     loop {
         let sent = (step == SyncStep::Walks).then_some(&request);
-        let look = async || Ok((client.regions(sent.cloned()).await?, client.layouts().await?));
+        let fetch = async || Ok((client.regions(sent.cloned()).await?, client.layouts().await?));
         let (mut views, layouts) =
-            patiently(within.map(|all| all.saturating_sub(began.elapsed())), look).await?;
+            retry_during_outage(within.map(|all| all.saturating_sub(began.elapsed())), fetch)
+                .await?;
         views.retain(|view| {
             layouts
                 .nodes
@@ -357,11 +358,14 @@ async fn sync(
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SyncStep {
+    /// No node holds hints for another region.
     Hints,
+    /// Anti-entropy has compared all shared partitions.
     Walks,
 }
 
-/// Describes what a step still waits for. Nodes outside of `from` count only as the peers of walks.
+/// Describes what a step still waits for. Nodes outside of `from` matter only as the other side of
+/// anti-entropy exchanges.
 fn awaited(views: &[RegionView], from: Option<&str>, step: SyncStep) -> Option<String> {
     let sources: Vec<_> =
         views.iter().filter(|view| from.is_none_or(|from| view.region == from)).collect();

@@ -141,7 +141,7 @@ pub(crate) async fn connect_info(
         contact.url
     } else if contact.origin != UrlOrigin::CompleteSettings || connect.has_via() {
         contact.url_of_members(&contact.open().await?).await?
-    } else if let Ok(Ok(client)) = timeout(OWN_NODE_PATIENCE, contact.open()).await {
+    } else if let Ok(Ok(client)) = timeout(OWN_NODE_WITHIN, contact.open()).await {
         contact.url_of_members(&client).await?
     } else {
         note(
@@ -150,7 +150,11 @@ pub(crate) async fn connect_info(
         contact.url.clone()
     };
     if out.is_json() {
-        out.document(&json!({ "url": url.to_string(), "addresses": url.addresses, "ca": url.ca.to_string() }))
+        out.document(&json!({
+            "url": url.to_string(),
+            "addresses": url.addresses,
+            "ca": url.ca.to_string(),
+        }))
     } else {
         out.line(url)
     }
@@ -262,5 +266,7 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Guess: a node on this machine accepts a connection sooner, if it runs.
-const OWN_NODE_PATIENCE: Duration = Duration::from_secs(2);
+/// How long `connect-info` waits for the configured node. Guess: a node on this machine accepts a
+/// connection sooner, if it runs. With less, the URL of a busy node lacks the other members; with
+/// more, the command is slow while the node is stopped.
+const OWN_NODE_WITHIN: Duration = Duration::from_secs(2);

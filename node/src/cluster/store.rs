@@ -123,7 +123,9 @@ fn inspect(
 }
 
 fn document(identity: &IdentityReport, inspection: &Inspection) -> Value {
-    let files = inspection.files.iter().map(|FileSize { name, bytes, allocated_bytes }| { json!({ "name": name, "bytes": bytes, "allocated_bytes": allocated_bytes }) });
+    let files = inspection.files.iter().map(|FileSize { name, bytes, allocated_bytes }| {
+    json!({ "name": name, "bytes": bytes, "allocated_bytes": allocated_bytes })
+});
     json!({
         "node": identity.node.to_string(),
         "cluster": identity.cluster.map(|cluster| cluster.to_string()),

@@ -231,7 +231,11 @@ async fn list(client: &Client, out: &mut Output) -> Result<(), Failure> {
             let expires_at = one.expires_at.map(|at| at.0);
             let id = one.id().to_string();
             out.document(&json!({
-                "id": id, "name": one.name, "kind": kind(one), "grants": one.grants, "expires_at": expires_at,
+                "id": id,
+                "name": one.name,
+                "kind": kind(one),
+                "grants": one.grants,
+                "expires_at": expires_at,
                 "limits": limits(one),
             }))
         });

@@ -23,13 +23,16 @@ use crate::terminal::progress;
 
 /// Waits until only one layout is left, all replicas are complete, and the `named` holders confirm
 /// that. Returns the layout.
-pub(super) async fn settled(client: &Client, named: &[NodeId]) -> Result<Layouts, Failure> {
+pub(super) async fn wait_until_settled(
+    client: &Client,
+    named: &[NodeId],
+) -> Result<Layouts, Failure> {
     let bar = progress::message();
     let began = Instant::now();
     let mut receivers = Receivers::default();
     let mut note_at = began + PAUSE_MAX;
     loop {
-        let (layouts, members, views, status) = look(client).await?;
+        let (layouts, members, views, status) = fetch_state(client).await?;
         let unconfirmed = named
             .iter()
             .filter(|node| !holds_nothing(&layouts, **node))
@@ -38,6 +41,9 @@ pub(super) async fn settled(client: &Client, named: &[NodeId]) -> Result<Layouts
             (status.under_replicated_partitions > 0)
                 .then(|| format!("waiting for {}", summary(&status)))
         });
+
+        // The change is complete when the old layout is gone, no leaving node holds hints, no data
+        // moves, and nothing else is awaited.
         let is_moving =
             views.iter().flat_map(|view| &view.report).any(|report| report.progress.is_transfer);
         if layouts.active.len() <= 1
@@ -48,6 +54,8 @@ pub(super) async fn settled(client: &Client, named: &[NodeId]) -> Result<Layouts
             bar.finish_and_clear();
             return Ok(layouts);
         }
+
+        // Waiting would never end, because this needs a decision of the operator.
         if status.metrics.iter().any(|(name, count)| name == "lost_votes_partitions" && *count > 0)
         {
             let failure = Failure::new(
@@ -87,7 +95,7 @@ fn unconfirmed(node: NodeId, members: &[MemberView], views: &[RepairView]) -> Op
 }
 
 /// Asks for the members before the repair, because a node misses no partition until it has joined.
-async fn look(
+async fn fetch_state(
     client: &Client,
 ) -> Result<(Layouts, Vec<MemberView>, Vec<RepairView>, Status), Failure> {
     let ask = async || {
@@ -98,14 +106,14 @@ async fn look(
             client.status().await?,
         ))
     };
-    patiently(None, ask)
+    retry_during_outage(None, ask)
         .await
         .map_err(|failure| failure.hint("rebalancing continues: see `shoal cluster status`"))
 }
 
 /// Repeats requests that fail, for as long as a node needs to restart, or for `within` if that is
 /// less.
-pub(super) async fn patiently<T>(
+pub(super) async fn retry_during_outage<T>(
     within: Option<Duration>,
     ask: impl AsyncFn() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
@@ -166,7 +174,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Time between two lines of progress without a terminal.
 pub(super) const NOTE_PERIOD: Duration = Duration::from_secs(10);
-/// The wait fails when no node has responded for this long. Guess: enough for a reboot.
+/// The wait fails when no node has responded for this long. Guess: enough for a reboot. A shorter
+/// time ends the command while the change goes on; a longer one hides a lasting outage for longer.
 const OUTAGE_MAX: Duration = Duration::from_mins(5);
 
 #[cfg(test)]

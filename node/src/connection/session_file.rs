@@ -4,8 +4,8 @@
 //! `<pin>-<slot>.session`. A command takes the first slot with a free lock, so concurrent commands
 //! do not wait for each other.
 //! Invariant: a command deletes the session's file before it uses the session, and writes it again
-//! afterwards. If the command dies in between, the next one opens a new session; so no dot is used
-//! twice, and no running total is lost.
+//! afterwards. If the command dies in between, the next one opens a new session; a stale copy would
+//! give new writes the numbers (dots) of earlier ones, and lose additions to counters.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -38,7 +38,8 @@ impl SessionFile {
             match lock.try_lock() {
                 Ok(()) => {
                     let path = path.with_extension("session");
-                    let session = withdraw(&path).map_err(|error| Failure::file(&path, &error))?;
+                    let session =
+                        read_and_delete(&path).map_err(|error| Failure::file(&path, &error))?;
                     return Ok(Some(Self { path, session, _lock: lock }));
                 }
                 Err(TryLockError::WouldBlock) => {}
@@ -80,7 +81,7 @@ pub(crate) fn state_dir() -> Result<PathBuf, Failure> {
 
 /// Reads and deletes the file. An unreadable session counts as missing, and the command opens a new
 /// one.
-fn withdraw(path: &Path) -> io::Result<Option<StoredSession>> {
+fn read_and_delete(path: &Path) -> io::Result<Option<StoredSession>> {
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

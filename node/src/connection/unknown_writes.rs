@@ -24,13 +24,13 @@ use crate::terminal::output::{Output, note, plural};
 
 /// The writes to one cluster that may have been applied.
 #[derive(Debug)]
-pub(crate) struct Unknowns {
+pub(crate) struct UnknownWrites {
     path: PathBuf,
     operations: Vec<BoundOperation>,
     _lock: File,
 }
 
-impl Unknowns {
+impl UnknownWrites {
     /// Opens the file in `dir`, after waiting for other processes that use it.
     pub(crate) fn open(dir: &Path, ca: &CaPin) -> Result<Self, Failure> {
         private_files::make_directory(dir).map_err(|error| Failure::file(dir, &error))?;
@@ -68,13 +68,14 @@ impl Unknowns {
 
 /// `shoal repeat`: sends the writes again, and keeps those with an outcome that is still unknown.
 pub(crate) async fn repeat(connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let mut unknowns = Unknowns::open(&state_dir()?, &connect.url()?.ca)?;
+    let mut unknowns = UnknownWrites::open(&state_dir()?, &connect.url()?.ca)?;
     let client = connect.open().await?;
 
     let mut left = Vec::new();
     let mut failure = None;
     let mut confirmed = 0;
     for operation in std::mem::take(&mut unknowns.operations) {
+        // Nodes refuse the writes of a session that has ended.
         if operation.grant.actor.last_day().plus(operation.grant.lag_days) < Day::of(wall_time()) {
             let key = encode_part(&operation.place.key);
             note(format_args!(
@@ -117,12 +118,12 @@ mod tests {
     #[test]
     fn unknown_writes_are_stored_per_cluster_and_in_order() {
         let dir = tempfile::tempdir().unwrap();
-        let open = |byte| Unknowns::open(dir.path(), &CaPin([byte; 32])).unwrap();
+        let open = |byte| UnknownWrites::open(dir.path(), &CaPin([byte; 32])).unwrap();
         open(1).add(&bound(1)).unwrap();
         open(1).add(&bound(2)).unwrap();
         assert_eq!(open(1).operations, [bound(1), bound(2)]);
         assert_eq!(open(2).operations, []);
         std::fs::write(open(1).path, b"\x02").unwrap();
-        assert_eq!(Unknowns::open(dir.path(), &CaPin([1; 32])).unwrap_err().code(), "config");
+        assert_eq!(UnknownWrites::open(dir.path(), &CaPin([1; 32])).unwrap_err().code(), "config");
     }
 }

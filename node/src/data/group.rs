@@ -241,6 +241,8 @@ async fn purge(client: &Client, chosen: &ConfirmedGroup, out: &mut Output) -> Re
         let list = keyspace.collections(prefix.clone()).await?;
         is_complete &= list.complete;
         for found in list.collections {
+            // Only the group's own collection and those below it, not others whose names begin
+            // alike.
             if matches!(found.name.get(prefix.len()), None | Some(b':' | b'/')) {
                 let deleted = keyspace.collection(found.name)?.scan().delete().await?;
                 count += deleted.rows;

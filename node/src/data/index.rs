@@ -119,6 +119,8 @@ fn default_name(spec: &IndexSpec) -> String {
         .filter(|c| c.is_ascii_alphanumeric() || "_-.".contains(*c))
         .take(NAME_CHARS)
         .collect();
+
+    // If characters were dropped, a checksum keeps different definitions apart.
     let mut checksum = flate2::Crc::new();
     checksum.update(&[&spec.collection[..], name.as_bytes()].concat());
     if valid == name { name } else { format!("{valid}_{:08x}", checksum.sum()) }
@@ -132,6 +134,8 @@ async fn built(keyspace: &Keyspace, mut info: IndexInfo) -> Result<IndexInfo, Fa
     let mut noted_tenths = 0;
     while !info.is_ready() {
         let line = format!("building {name}: {} %", info.percent());
+
+        // Without a terminal, print a line for each tenth of the work.
         if bar.is_hidden()
             && std::mem::replace(&mut noted_tenths, info.percent() / 10) != noted_tenths
         {

@@ -78,6 +78,7 @@ pub(crate) async fn get(args: GetArgs, connect: &Connect, out: &mut Output) -> R
 pub(crate) async fn put(args: PutArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let value = args.value.read()?;
     let put = async |client| {
+        // `key` is returned only in a consistent keyspace.
         let Some(key) = args.conditions.key(&client, &args.target.address, args.if_absent).await?
         else {
             return print_written(
@@ -144,14 +145,16 @@ async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Writ
     } else {
         key.read_before_write().await?
     };
+
+    // A weak or sloppy write goes on without a read quorum, with what one replica has.
     let Some(snapshot) = read else { return Ok(key.r(1).operate(operation).await?) };
-    let there = if conflict.is_lww() {
+    let replaced = if conflict.is_lww() {
         None
     } else {
         nested::only(target.views(&snapshot)?, TypeTag::Register)?
     };
     let written = snapshot.operate(operation).await?;
-    if let Some(view) = &there {
+    if let Some(view) = &replaced {
         note_removed_content("replaces", view);
     }
     Ok(written)
@@ -196,7 +199,8 @@ async fn delete(client: &Client, args: &DelArgs) -> Result<Option<Written>, Fail
     }
     note_removed_content("deletes", snapshot.view());
     match snapshot.delete().await {
-        // The user has not seen that read, and wants the key gone.
+        // A counter has changed since the read. The user has not seen that read and wants the key
+        // gone, so delete what is there now.
         Err(error) if error.code() == "counter_changed" => Ok(Some(key.delete().await?)),
         verdict => Ok(Some(verdict?)),
     }

@@ -81,6 +81,7 @@ pub(crate) async fn run(args: Args, connect: &Connect) -> Result<(), Failure> {
             }
         })?;
 
+    // The command's result counts only if the lock was held until its end.
     let ended = run_command(&args, &lease, &mut signals).await.transpose();
     let Some(ended) = ended.filter(|_| lease.is_held()) else {
         let _ = timeout(lease.remaining(), lease.release()).await;
@@ -207,7 +208,8 @@ fn wait(text: &str) -> Result<Duration, String> {
 /// delete of its key.
 const GRACE_AFTER_LOSS: Duration = Duration::from_secs(1);
 /// Bounds of `stop_margin`. Guess: the delays of a busy scheduler, and twice the time that a
-/// service needs to stop.
+/// service needs to stop. With a smaller margin, a command may outlive its lease, or be killed
+/// while it cleans up. With a larger one, a shorter outage of the cluster stops it.
 const MARGIN_MIN: Duration = Duration::from_millis(500);
 const MARGIN_MAX: Duration = Duration::from_secs(60);
 

@@ -228,10 +228,19 @@ impl ScanArgs {
     }
 
     fn apply(&self, mut scan: Scan) -> Scan {
-        scan = if self.reverse { scan.reverse() } else { scan };
-        scan = if self.keys { scan.keys_only() } else { scan };
-        scan = self.limit.into_iter().fold(scan, Scan::limit);
-        self.cursor.iter().cloned().fold(scan, Scan::cursor)
+        if self.reverse {
+            scan = scan.reverse();
+        }
+        if self.keys {
+            scan = scan.keys_only();
+        }
+        if let Some(limit) = self.limit {
+            scan = scan.limit(limit);
+        }
+        if let Some(cursor) = &self.cursor {
+            scan = scan.cursor(cursor.clone());
+        }
+        scan
     }
 
     /// Returns the address of a row within the scope.
@@ -272,9 +281,15 @@ impl RowsArgs {
             None if self.below => return Err(lacks_root()),
             None => keyspace.scan(),
         };
-        scan = self.prefix.iter().fold(scan, |scan, key| scan.prefix(decode_part(key)));
-        scan = self.from.iter().fold(scan, |scan, key| scan.from(decode_part(key)));
-        scan = self.to.iter().fold(scan, |scan, key| scan.to(decode_part(key)));
+        if let Some(prefix) = &self.prefix {
+            scan = scan.prefix(decode_part(prefix));
+        }
+        if let Some(from) = &self.from {
+            scan = scan.from(decode_part(from));
+        }
+        if let Some(to) = &self.to {
+            scan = scan.to(decode_part(to));
+        }
         let is_weak = is_weak(self.r, keyspace.info().spec.class);
         Ok((self.r.map_or(scan.clone(), |r| scan.r(r)), is_weak))
     }

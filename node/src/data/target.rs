@@ -216,8 +216,12 @@ pub(crate) fn print_written(
         return Ok(());
     }
     out.document(&serde_json::json!({
-        "address": address.to_string(), "acks": written.acks, "fallbacks": written.fallbacks, "weak": written.weak,
-        "at_least_once": written.at_least_once, "context": written.context.to_string(),
+        "address": address.to_string(),
+        "acks": written.acks,
+        "fallbacks": written.fallbacks,
+        "weak": written.weak,
+        "at_least_once": written.at_least_once,
+        "context": written.context.to_string(),
     }))
 }
 

@@ -81,28 +81,34 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let mut changes = args.watch(&client).await?;
     let mut stop = pin!(stop_ordered());
     let mut lines = Vec::new();
-    let mut passed = None;
+    let mut saved = None;
     loop {
         // A stop kills the command. The position stays before its batch.
         match select(pin!(args.deliver(std::mem::take(&mut lines), out)), stop.as_mut()).await {
             Either::Left((delivered, _)) => delivered?,
             Either::Right(_) => return Ok(()),
         }
+
+        // The batch is handled, so its position may be stored.
         let position = changes.position();
-        if passed.as_ref() != Some(&position) {
-            args.pass(passed.insert(position), out)?;
+        if saved.as_ref() != Some(&position) {
+            args.save_position(saved.insert(position), out)?;
         }
         out.flush()?;
 
-        let gathered =
-            match select(stop.as_mut(), pin!(args.gather(&mut changes, out.is_json(), &mut lines)))
-                .await
-            {
-                Either::Left(_) => return Ok(()),
-                Either::Right((gathered, _)) => gathered,
-            };
-        if gathered.is_err() {
-            return args.deliver(lines, out).await.and(gathered);
+        let collected = match select(
+            stop.as_mut(),
+            pin!(args.collect_batch(&mut changes, out.is_json(), &mut lines)),
+        )
+        .await
+        {
+            Either::Left(_) => return Ok(()),
+            Either::Right((collected, _)) => collected,
+        };
+
+        // The lines before an error are still delivered.
+        if collected.is_err() {
+            return args.deliver(lines, out).await.and(collected);
         }
     }
 }
@@ -127,7 +133,7 @@ fn lock_position(position_file: &Path) -> Result<File, Failure> {
 impl Args {
     /// Collects the lines of the next batch. There may be none, because a position also advances
     /// while nothing changes.
-    async fn gather(
+    async fn collect_batch(
         &self,
         changes: &mut Watch,
         is_json: bool,
@@ -152,7 +158,7 @@ impl Args {
                     note(format_args!("warning[{}]: {error}; the watch tries again", error.code()))
                 }
             }
-            until = until.min(Instant::now() + GATHER);
+            until = until.min(Instant::now() + BATCH_DELAY);
             if !is_batched || bytes >= BATCH_BYTES_MAX {
                 break;
             }
@@ -183,7 +189,7 @@ impl Args {
     }
 
     /// Stores or prints the position after a batch.
-    fn pass(&self, position: &WatchPosition, out: &mut Output) -> Result<(), Failure> {
+    fn save_position(&self, position: &WatchPosition, out: &mut Output) -> Result<(), Failure> {
         match &self.position_file {
             Some(path) => private_files::replace(path, position.to_string().as_bytes())
                 .map_err(|error| Failure::file(path, &error)),
@@ -280,7 +286,7 @@ fn scope(text: &str) -> Result<WatchAddress, String> {
 }
 
 /// Longest time that a change waits for others to join its batch.
-const GATHER: Duration = Duration::from_millis(200);
+const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// Bytes of lines after which a batch ends.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Time between positions while nothing changes.

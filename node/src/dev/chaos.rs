@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::commands::RunningDev;
-use super::control::{NodeOrder, give};
+use super::control::{NodeOrder, send_order};
 use super::directory::lock_chaos;
 use super::faults::duration;
 use crate::chaos::recovery::{agree_within, is_whole};
@@ -142,7 +142,7 @@ impl<'a> ChaosRun<'a> {
                 fault = Fault::Kill;
             }
             let node = &self.nodes[index].name;
-            give(
+            send_order(
                 &self.dev.access,
                 &NodeOrder::Inject { node: node.clone(), fault, is_chaos: true },
             )
@@ -150,7 +150,7 @@ impl<'a> ChaosRun<'a> {
             self.log(&format!("{fault} {node}"));
 
             let is_over = timeout(ROUND_UNIT * lasting, end.as_mut()).await.is_ok();
-            give(&self.dev.access, &NodeOrder::Heal).await?;
+            send_order(&self.dev.access, &NodeOrder::Heal).await?;
             self.log("heal");
             if is_over {
                 return Ok(());
@@ -161,7 +161,7 @@ impl<'a> ChaosRun<'a> {
                 Either::Right(_) => return Ok(()),
             }
             self.log("recovered");
-            if timeout(CALM, end.as_mut()).await.is_ok() {
+            if timeout(PAUSE_BETWEEN_FAULTS, end.as_mut()).await.is_ok() {
                 return Ok(());
             }
         }
@@ -185,7 +185,7 @@ impl<'a> ChaosRun<'a> {
         let since = Instant::now();
         // Nodes report the age of an exchange in whole seconds.
         sleep(Duration::from_secs(1)).await;
-        give(&self.dev.access, &NodeOrder::AntiEntropy).await?;
+        send_order(&self.dev.access, &NodeOrder::AntiEntropy).await?;
         self.until(async || {
             let seconds = since.elapsed().as_secs();
             agree_within(
@@ -216,7 +216,7 @@ impl<'a> ChaosRun<'a> {
                 )
                 .hint(hint));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_EVERY).await;
         }
         Ok(())
     }
@@ -229,5 +229,6 @@ impl<'a> ChaosRun<'a> {
 /// A fault lasts 2 to 10 s, so that some end before the other nodes notice them, and some after.
 const ROUND_UNIT: Duration = Duration::from_millis(40);
 /// Time between a recovery and the next fault. Guess: clients have returned to the node by then.
-const CALM: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// With less, a fault may hit a node that no client uses; with more, a run has fewer faults.
+const PAUSE_BETWEEN_FAULTS: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_millis(250);

@@ -3,7 +3,7 @@
 //!
 //! Shape: the running `shoal dev` only stops and starts processes. These commands do the waiting,
 //! so that it stays free for other orders. Invariant: the data of a node is deleted only after the
-//! cluster has let the node go.
+//! other nodes have taken over its partitions.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use serde_json::json;
 use shoal_client::Client;
 use shoal_client::url::ClusterUrl;
 
-use super::control::{NodeOrder, give};
+use super::control::{NodeOrder, send_order};
 use super::{chaos, directory, faults, login, nodes, readiness};
 use crate::cluster::layout;
 use crate::connection::{Connect, ControlAccess, DevInfo, DevNode, dev_does_not_run};
@@ -93,7 +93,7 @@ async fn change_nodes(
     out: &mut Output,
 ) -> Result<(), Failure> {
     if matches!(command, NodeCommand::Add { .. } | NodeCommand::Remove { .. }) {
-        let nodes = give(&dev.access, &NodeOrder::List).await?;
+        let nodes = send_order(&dev.access, &NodeOrder::List).await?;
         if let Some(node) = nodes.iter().find(|node| node.paused || !node.cut_from.is_empty()) {
             return Err(Failure::usage(format!(
                 "{} is paused or has a cut link; run `shoal dev heal` first",
@@ -103,15 +103,16 @@ async fn change_nodes(
     }
 
     let (node, state) = match command {
-        NodeCommand::Stop { node } => {
-            (named(&node, &give(&dev.access, &NodeOrder::Stop(node.clone())).await?)?, "stopped")
-        }
+        NodeCommand::Stop { node } => (
+            named(&node, &send_order(&dev.access, &NodeOrder::Stop(node.clone())).await?)?,
+            "stopped",
+        ),
         NodeCommand::Start { node } => {
-            let nodes = give(&dev.access, &NodeOrder::Start(node.clone())).await?;
+            let nodes = send_order(&dev.access, &NodeOrder::Start(node.clone())).await?;
             (dev.serving(named(&node, &nodes)?).await?, "serving")
         }
         NodeCommand::Add { region } => {
-            let added = give(&dev.access, &NodeOrder::Add(region))
+            let added = send_order(&dev.access, &NodeOrder::Add(region))
                 .await?
                 .pop()
                 .ok_or_else(dev_does_not_run)?;
@@ -145,7 +146,7 @@ impl<'a> RunningDev<'a> {
 
     /// Ends all faults, and waits until the running nodes serve and reach each other.
     pub(super) async fn heal(&self) -> Result<Vec<DevNode>, Failure> {
-        let nodes = give(&self.access, &NodeOrder::Heal).await?;
+        let nodes = send_order(&self.access, &NodeOrder::Heal).await?;
         for node in nodes.iter().filter(|node| node.running) {
             self.serving(node.clone()).await?;
         }
@@ -155,7 +156,7 @@ impl<'a> RunningDev<'a> {
     /// Waits until a node that was just started serves.
     async fn serving(&self, node: DevNode) -> Result<DevNode, Failure> {
         let running_count = async || {
-            let nodes = give(&self.access, &NodeOrder::List).await?;
+            let nodes = send_order(&self.access, &NodeOrder::List).await?;
             if !named(&node.name, &nodes)?.running {
                 let ended = Failure::new(ENDED, format!("{} did not start", node.name));
                 return Err(ended.hint(directory::last_lines(self.path, &node.name)));
@@ -177,7 +178,7 @@ impl<'a> RunningDev<'a> {
     }
 
     async fn remove(&self, name: &str) -> Result<DevNode, Failure> {
-        let nodes = give(&self.access, &NodeOrder::List).await?;
+        let nodes = send_order(&self.access, &NodeOrder::List).await?;
         let node = named(name, &nodes)?;
         let others = nodes.into_iter().filter(|other| other.running && other.name != name);
         let addresses: Vec<_> = others.map(|other| other.address).collect();
@@ -190,8 +191,8 @@ impl<'a> RunningDev<'a> {
         note(format_args!(
             "moving the data of {name} to the other nodes; `shoal cluster status` shows what is left"
         ));
-        layout::let_go(&self.client(addresses).await?, name, node.running).await?;
-        give(&self.access, &NodeOrder::Remove(name.to_owned())).await?;
+        layout::remove_from_layout(&self.client(addresses).await?, name, node.running).await?;
+        send_order(&self.access, &NodeOrder::Remove(name.to_owned())).await?;
         Ok(node)
     }
 }

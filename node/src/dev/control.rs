@@ -139,7 +139,7 @@ pub(super) fn serve(listener: TcpListener, routes: Router) {
 }
 
 /// Gives an order to a running `shoal dev`, and returns its nodes afterwards.
-pub(super) async fn give(
+pub(super) async fn send_order(
     access: &ControlAccess,
     order: &NodeOrder,
 ) -> Result<Vec<DevNode>, Failure> {

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::commands::{RunningDev, print};
-use super::control::{NodeOrder, give};
+use super::control::{NodeOrder, send_order};
 use crate::chaos::storm::Fault;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::Output;
@@ -77,7 +77,7 @@ pub(super) async fn run(
             });
         }
     };
-    let nodes = give(&dev.access, &order).await?;
+    let nodes = send_order(&dev.access, &order).await?;
     let mut named =
         nodes.iter().filter(|node| names.contains(&node.name) || names.contains(&node.region));
     named.try_for_each(|node| print(node, state, out))

@@ -18,15 +18,23 @@ pub(super) fn print(
     if out.is_json() {
         let nodes = info.nodes.iter().map(|node| {
             json!({
-                "name": node.name, "address": node.address, "region": node.region, "pid": node.pid,
-                "data_dir": directory.data(&node.name), "log": directory.log(&node.name),
+                "name": node.name,
+                "address": node.address,
+                "region": node.region,
+                "pid": node.pid,
+                "data_dir": directory.data(&node.name),
+                "log": directory.log(&node.name),
             })
         });
         let nodes: Vec<_> = nodes.collect();
         let [console, demo] = links(directory, info);
         let path = directory.path();
         out.document(&json!({
-            "url": info.url, "console": console, "demo": demo, "data_dir": path, "nodes": nodes,
+            "url": info.url,
+            "console": console,
+            "demo": demo,
+            "data_dir": path,
+            "nodes": nodes,
             "login": login.map(DevLogin::urls),
         }))?;
     } else {

@@ -31,6 +31,7 @@ pub(crate) async fn fit(config: &mut ServerConfig, is_auth_set: bool) -> Result<
     let is_default =
         !is_auth_set && config.access == AccessConfig { auth: Auth::On, ..AccessConfig::open() };
 
+    // Catch a forgotten `--cluster`, with which this node could never join its seeds.
     if !is_dev {
         let responses = query_seeds(config, &secrets.first().operator_token()).await?;
         if responses.iter().any(|response| response.as_ref().is_ok_and(|cluster| *cluster == dev)) {
@@ -41,6 +42,7 @@ pub(crate) async fn fit(config: &mut ServerConfig, is_auth_set: bool) -> Result<
             )));
         }
     } else if is_default {
+        // A seed that accepts an invalid token has no access control.
         let responses = query_seeds(config, INVALID_TOKEN).await?;
         if !responses.is_empty()
             && responses
@@ -84,5 +86,6 @@ async fn query_seeds(
 /// Only a node without access control accepts this token. With no token at all, the client would
 /// use `SHOAL_TOKEN`.
 const INVALID_TOKEN: &str = "shoal_none";
-/// Guess: a multiple of what a busy machine needs.
+/// How long a seed has to respond. Guess: a multiple of what a busy machine needs. With less, a
+/// slow seed is left out; with more, a seed that hangs delays the node's start for longer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -276,5 +276,6 @@ fn claim(text: &str) -> Result<(String, Json), &'static str> {
     Ok((name.to_owned(), serde_json::from_str(value).unwrap_or_else(|_| json!(value))))
 }
 
-/// Guess: a change is applied before its author has reloaded the page.
+/// Interval of reading the policy file. Guess: a change is applied before its author has reloaded
+/// the page. With a shorter one, a half-written file is more often taken for complete.
 const READ_EVERY: Duration = Duration::from_millis(250);

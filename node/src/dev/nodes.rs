@@ -52,9 +52,9 @@ impl DevNodes {
         self.children =
             numbers.into_iter().map(|number| self.child(number)).collect::<Result<_, _>>()?;
         // After a `shoal dev` that was killed, the old nodes need some time to end.
-        let patience = if self.directory.was_abandoned() { STOP_WITHIN } else { Duration::ZERO };
+        let wait_max = if self.directory.was_abandoned() { STOP_WITHIN } else { Duration::ZERO };
         let addresses = self.running_first();
-        free(&addresses, patience).await?;
+        wait_for_free_ports(&addresses, wait_max).await?;
         self.children.iter_mut().try_for_each(|child| child.spawn(&addresses, &self.links))
     }
 
@@ -75,7 +75,7 @@ impl DevNodes {
     }
 
     /// Carries out an order. Stopping a stopped node, and starting a running one, change nothing.
-    pub(super) async fn obey(&mut self, order: &NodeOrder) -> Result<(), Failure> {
+    pub(super) async fn perform_order(&mut self, order: &NodeOrder) -> Result<(), Failure> {
         let done = self.apply(order).await;
         for child in &mut self.children {
             let faults = self.links.of(child.address);
@@ -127,7 +127,7 @@ impl DevNodes {
     }
 
     /// Reports how a node has ended by itself, and plans its restart.
-    pub(super) fn mourn(&mut self, name: &str, restart_after: Option<Duration>) {
+    pub(super) fn on_node_ended(&mut self, name: &str, restart_after: Option<Duration>) {
         for child in self.children.iter_mut().filter(|child| child.name == name) {
             let next = match restart_after {
                 Some(after) => format!("restarting it in {} s", after.as_secs_f64()),
@@ -187,7 +187,7 @@ impl DevNodes {
         let child = &mut self.children[index];
         child.resume();
         if !child.is_running() {
-            free(&[child.address], Duration::ZERO).await?;
+            wait_for_free_ports(&[child.address], Duration::ZERO).await?;
             child.spawn(&addresses, &self.links)?;
             note(format_args!("{} is started again, pid {}", child.name, child.pid()));
         }
@@ -206,7 +206,7 @@ impl DevNodes {
             ));
         }
         let number = self.directory.next_number();
-        free(&[self.address(number)?], Duration::ZERO).await?;
+        wait_for_free_ports(&[self.address(number)?], Duration::ZERO).await?;
 
         self.directory.add(region.as_ref().unwrap_or(&self.children[0].region))?;
         let mut child = self.child(number)?;
@@ -258,9 +258,9 @@ pub(super) fn unknown(name: &str, nodes: &[DevNode]) -> Failure {
     Failure::new(NOT_FOUND, format!("node `{name}` not found; the nodes are {}", names.join(", ")))
 }
 
-/// Checks that all ports are free, or become free within `patience`.
-async fn free(addresses: &[SocketAddr], patience: Duration) -> Result<(), Failure> {
-    let deadline = Instant::now() + patience;
+/// Checks that all ports are free, or become free within `wait_max`.
+async fn wait_for_free_ports(addresses: &[SocketAddr], wait_max: Duration) -> Result<(), Failure> {
+    let deadline = Instant::now() + wait_max;
     for address in addresses {
         while let Err(error) = Sockets::bind(*address) {
             let is_in_use = matches!(error, StartError::PortInUse { .. });

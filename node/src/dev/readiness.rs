@@ -108,6 +108,8 @@ fn is_in_minority(status: &Status) -> bool {
     let is_near = |member: &MemberStatus| {
         own.is_some_and(|own| own.endpoint.region == member.endpoint.region)
     };
+
+    // In a region of three or more members, only these confirm each other.
     let mut voters: Vec<_> = status.members.iter().filter(|member| member.in_layout).collect();
     if voters.iter().filter(|member| is_near(member)).count() >= 3 {
         voters.retain(|member| is_near(member));

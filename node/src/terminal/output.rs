@@ -52,7 +52,7 @@ impl Output {
         if !self.is_terminal() {
             return Ok(writeln!(self.stdout, "{line}")?);
         }
-        Ok(writeln!(self.stdout, "{}", harmless(&line.to_string()))?)
+        Ok(writeln!(self.stdout, "{}", escape_controls(&line.to_string()))?)
     }
 
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
@@ -63,7 +63,7 @@ impl Output {
     pub(crate) fn document(&mut self, document: &impl Serialize) -> Result<(), Failure> {
         if self.is_terminal() {
             let text = serde_json::to_string(document).map_err(io::Error::from)?;
-            return Ok(writeln!(self.stdout, "{}", harmless_json(&text))?);
+            return Ok(writeln!(self.stdout, "{}", escape_controls_in_json(&text))?);
         }
         serde_json::to_writer(&mut self.stdout, document).map_err(io::Error::from)?;
         Ok(self.stdout.write_all(b"\n")?)
@@ -97,7 +97,7 @@ impl Output {
 }
 
 /// Escapes all control characters except line ends and tabs.
-fn harmless(text: &str) -> String {
+fn escape_controls(text: &str) -> String {
     text.split_inclusive(['\n', '\t'])
         .map(|part| {
             let end = part.len() - usize::from(part.ends_with(['\n', '\t']));
@@ -108,7 +108,7 @@ fn harmless(text: &str) -> String {
 
 /// Escapes the control characters that JSON allows in strings. Between the values of stored JSON,
 /// white space stays.
-fn harmless_json(text: &str) -> String {
+fn escape_controls_in_json(text: &str) -> String {
     let is_harmful = |c: char| is_formatting(c) && !c.is_ascii_whitespace();
     text.chars()
         .map(|c| if is_harmful(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() })
@@ -118,7 +118,7 @@ fn harmless_json(text: &str) -> String {
 /// Prints a note on standard error. Control characters are escaped, because a note can quote what a
 /// client has stored.
 pub(crate) fn note(remark: impl fmt::Display) {
-    queued::write_stderr(&harmless(&format!("{remark}\n")));
+    queued::write_stderr(&escape_controls(&format!("{remark}\n")));
 }
 
 /// Asks the user, and returns whether the response is yes. Without a terminal it is no.
@@ -155,13 +155,16 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped() {
-        assert_eq!(harmless("a\tb\n\u{1b}[2J\u{9b}1m\r\n"), "a\tb\n\\u{1b}[2J\\u{9b}1m\\r\n");
+        assert_eq!(
+            escape_controls("a\tb\n\u{1b}[2J\u{9b}1m\r\n"),
+            "a\tb\n\\u{1b}[2J\\u{9b}1m\\r\n"
+        );
     }
 
     #[test]
     fn json_for_a_terminal_has_no_control_characters_and_the_same_value() {
         let text = "ö\u{9b}2J\u{202e}\u{7f}\n";
-        let shown = harmless_json(&serde_json::to_string(text).unwrap());
+        let shown = escape_controls_in_json(&serde_json::to_string(text).unwrap());
         assert!(!shown.contains(is_formatting), "{shown:?}");
         assert_eq!(serde_json::from_str::<String>(&shown).unwrap(), text);
     }

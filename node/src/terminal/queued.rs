@@ -96,6 +96,7 @@ static THREADS: Mutex<Vec<(WorkerGuard, mpsc::Receiver<()>)>> = Mutex::new(Vec::
 
 /// About a megabyte of ordinary lines.
 const LINES_MAX: usize = 4_096;
-/// Guess: enough for a reader on a busy machine, and well below the 10 s after which container
-/// engines kill.
+/// How long the end of the process waits for queued lines. Guess: enough for a reader on a busy
+/// machine. With less, the last lines can be lost; much more would reach the 10 s after which
+/// container engines kill.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);

@@ -60,7 +60,9 @@ pub(crate) fn is_ignored(number: i32) -> bool {
         return (mask >> (number - 1)) & 1 == 1;
     }
 
-    // A child inherits the ignored signals. SIGQUIT would leave a core dump.
+    // Without `/proc`, let a shell send the signal to itself: a child inherits the ignored signals,
+    // so it survives only if this one is ignored. SIGQUIT is not tried, because it would leave a
+    // core dump.
     let mut shell = std::process::Command::new("/bin/sh");
     shell.args(["-c", &format!("kill -{number} $$")]);
     number != SignalKind::quit().as_raw_value()

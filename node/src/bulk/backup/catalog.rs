@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use shoal_protocol::address::KeyspaceName;
 
-use super::manifest::{BackupId, Manifest, Part, RecordCounts, Saved};
+use super::manifest::{BackupId, Manifest, Part, RecordCounts, SavedKeyspace};
 use super::repository::{PARTS, Repository, manifest_path, marker_path};
 use crate::terminal::failure::{DAMAGED, Failure};
 use crate::terminal::output::note;
@@ -78,6 +78,8 @@ impl Catalog {
                     ..BackupSummary::default()
                 },
             };
+
+            // For a single backup, follow its chain back to the full one.
             unread.extend(backup.parent.clone().filter(|_| only.is_some()));
             catalog.backups.push(backup);
         }
@@ -146,6 +148,7 @@ impl Catalog {
         Ok(())
     }
 
+    /// Marks each backup as damaged whose parent is damaged or missing.
     fn inherit_damage(&mut self, repository: &Repository) {
         for index in 0..self.backups.len() {
             let Some(parent) = &self.backups[index].parent else { continue };
@@ -162,7 +165,7 @@ impl Catalog {
 
 impl BackupSummary {
     pub(super) fn of(manifest: &Manifest) -> Self {
-        let summary = |saved: &Saved| KeyspaceSummary {
+        let summary = |saved: &SavedKeyspace| KeyspaceSummary {
             keyspace: saved.name.clone(),
             counts: saved.counts(),
             stored_bytes: saved.parts.iter().map(|part| part.stored_bytes).sum(),
@@ -182,7 +185,7 @@ impl BackupSummary {
             parts: manifest.parts().cloned().collect(),
             stored_bytes: manifest.stored_bytes
                 + manifest.parts().map(|part| part.stored_bytes).sum::<u64>(),
-            left_out: manifest.keyspaces.iter().flat_map(Saved::left_out).collect(),
+            left_out: manifest.keyspaces.iter().flat_map(SavedKeyspace::left_out).collect(),
             is_unfinished: false,
             damage: None,
         }

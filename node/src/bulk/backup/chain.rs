@@ -1,4 +1,8 @@
-//! The runs that make up a backup: for each partition, those since it was last saved whole.
+//! Finds the data of one backup in its chain.
+//!
+//! A *run* is a sequence of records of one partition, in key order. A backup saves a partition
+//! either whole, or as runs of changes since its parent. So a restore needs, for each partition,
+//! all runs since it was last saved whole.
 //!
 //! Bound: one manifest is in memory at a time, and about a hundred bytes for each run.
 
@@ -11,7 +15,7 @@ use shoal_protocol::time::WallTime;
 use shoal_server::json::reports::KeyspaceSettings;
 
 use super::indexes::SavedIndex;
-use super::manifest::{BackupId, Part, RecordFrame, Saved};
+use super::manifest::{BackupId, Part, RecordFrame, SavedKeyspace};
 use super::quotas::SavedQuotas;
 use super::repository::Repository;
 use crate::terminal::failure::{BACKUP, DAMAGED, Failure};
@@ -68,7 +72,7 @@ impl Chain {
             began_at: WallTime(manifest.began_at),
             policy: manifest.policy.take(),
             keyspaces: manifest.keyspaces.iter().map(KeyspaceContent::new).collect(),
-            left_out: manifest.keyspaces.iter().flat_map(Saved::left_out).collect(),
+            left_out: manifest.keyspaces.iter().flat_map(SavedKeyspace::left_out).collect(),
         };
 
         let broken = || {
@@ -77,6 +81,8 @@ impl Chain {
                 format!("the backups before {id} lack a partition that it builds on"),
             )
         };
+
+        // Walk back through the parents, until each partition has a run that is whole.
         loop {
             for content in chain.keyspaces.iter_mut().filter(|content| !content.open.is_empty()) {
                 content.add(manifest.keyspace(&content.id).ok_or_else(broken)?);
@@ -102,7 +108,7 @@ impl Chain {
 }
 
 impl KeyspaceContent {
-    fn new(saved: &Saved) -> Self {
+    fn new(saved: &SavedKeyspace) -> Self {
         let name = saved.name.clone();
         let id = saved.id.clone();
         let open = (0..saved.partitions.len()).collect();
@@ -133,7 +139,7 @@ impl KeyspaceContent {
     }
 
     /// Adds the runs of the next older backup.
-    fn add(&mut self, saved: &Saved) {
+    fn add(&mut self, saved: &SavedKeyspace) {
         let parts: Vec<_> = saved.parts.iter().cloned().map(Arc::new).collect();
         let range_of = |frame: &RecordFrame| {
             (Arc::clone(&parts[frame.part]), frame.offset..frame.offset + frame.stored_bytes)

@@ -21,8 +21,8 @@ use tokio::sync::Mutex;
 
 use super::catalog::{BackupSummary, Catalog};
 use super::lock::{RepositoryLock, STALE_AFTER};
-use super::manifest::{Manifest, Saved};
-use super::partition::{Absences, KeyspaceBackup, ReadLimits};
+use super::manifest::{Manifest, SavedKeyspace};
+use super::partition::{AwaitedNodes, KeyspaceBackup, ReadLimits};
 use super::repository::{Location, Repository};
 use super::writer::BackupWriter;
 use super::{check_nothing_left_out, indexes, policy, print, quotas};
@@ -64,7 +64,7 @@ struct RunningBackup<'a> {
     args: &'a Args,
     client: &'a Client,
     writer: Mutex<BackupWriter<'a>>,
-    absences: Absences,
+    awaited_nodes: AwaitedNodes,
 }
 
 /// When a new chain begins.
@@ -82,12 +82,13 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let client = connect.open().await?;
     let repository = args.location.open().await?;
     let lock = RepositoryLock::take(&repository, STALE_AFTER).await?;
-    let created = match select(pin!(args.create(&client, &repository, &lock)), pin!(stop_ordered()))
-        .await
-    {
-        Either::Left((created, _)) => created,
-        Either::Right(_) => Err(Failure::new(BACKUP, "the backup was interrupted").hint(GOES_ON)),
-    };
+    let created =
+        match select(pin!(args.create(&client, &repository, &lock)), pin!(stop_ordered())).await {
+            Either::Left((created, _)) => created,
+            Either::Right(_) => {
+                Err(Failure::new(BACKUP, "the backup was interrupted").hint(CONTINUE_HINT))
+            }
+        };
     lock.release(&repository).await;
 
     let backup = BackupSummary::of(&created?);
@@ -145,7 +146,8 @@ impl Args {
         let writer = Mutex::new(
             BackupWriter::begin(repository, lock, manifest, self.part_bytes.into()).await?,
         );
-        let backup = RunningBackup { args: self, client, writer, absences: Absences::default() };
+        let backup =
+            RunningBackup { args: self, client, writer, awaited_nodes: AwaitedNodes::default() };
         for info in &chosen {
             backup.save(info, &Vec::from_iter(0..PARTITIONS_COUNT), self.jobs.into()).await?;
             backup.writer.lock().await.store_parts().await?;
@@ -185,14 +187,21 @@ impl RunningBackup<'_> {
         partitions: &[u16],
         jobs: usize,
     ) -> Result<(), Failure> {
-        let Self { args, writer, absences, .. } = self;
+        let Self { args, writer, awaited_nodes, .. } = self;
         let r = args.r.filter(|_| !info.spec.kind.has_votes());
         let frame_bytes = FRAME_BYTES.min(args.part_bytes as usize);
         self.in_keyspace(info, async |keyspace| {
             let bar = progress::bytes(None).with_message(format!("of {}", info.name));
             let limits = ReadLimits::new(args.jobs.into());
-            let backup =
-                KeyspaceBackup { keyspace, r, frame_bytes, limits, writer, absences, bar: &bar };
+            let backup = KeyspaceBackup {
+                keyspace,
+                r,
+                frame_bytes,
+                limits,
+                writer,
+                awaited_nodes,
+                bar: &bar,
+            };
             let saves = stream::iter(partitions.iter().copied()).map(|index| backup.save(index));
             let saved = saves.buffer_unordered(jobs).try_collect::<()>().await;
             bar.finish_and_clear();
@@ -227,7 +236,7 @@ impl RunningBackup<'_> {
                 self.writer.lock().await.leave_out_keyspace();
                 Ok(T::default())
             }
-            Err(failure) if failure.code() != "forbidden" => Err(failure.or_hint(GOES_ON)),
+            Err(failure) if failure.code() != "forbidden" => Err(failure.or_hint(CONTINUE_HINT)),
             result => result,
         }
     }
@@ -246,6 +255,9 @@ impl FullSchedule {
         let latest = repository.ids().await?.pop();
         let mut manifest = Manifest::new(cluster, latest.as_ref(), keyspaces, now);
         let chain = Catalog::read(repository, latest.as_ref()).await?;
+
+        // An interrupted backup can be continued if it is of this cluster, and its parts are still
+        // there.
         let unfinished = repository.unfinished(latest.as_ref()).await?;
         let unfinished = unfinished.filter(|it| {
             it.cluster == manifest.cluster && chain.check_sizes(repository, it).is_ok()
@@ -254,8 +266,8 @@ impl FullSchedule {
         let is_full =
             self.full || unfinished.as_ref().is_some_and(|unfinished| unfinished.parent.is_none());
         let parent = repository.latest_manifest().await?.filter(|_| !is_full);
-        // A scheduled job would otherwise bury the backups of a lost cluster under those of its
-        // empty successor.
+        // A scheduled job would otherwise go on with the empty successor of a lost cluster, and
+        // pruning would later delete the backups that matter.
         if parent.as_ref().is_some_and(|parent| parent.cluster != manifest.cluster) {
             let failure = Failure::new(
                 BACKUP,
@@ -274,6 +286,8 @@ impl FullSchedule {
                 "note: the earlier backups are of another cluster; `prune` deletes them only with --other-clusters",
             );
         }
+
+        // Build on the latest backup, unless its chain is damaged, or a full backup is due.
         if let Some(damage) = chain.damage() {
             note(format_args!("warning: {damage}, so this backup is a full one"));
         } else if let Some((parent, full)) = parent.zip(chain.backups.first())
@@ -283,6 +297,7 @@ impl FullSchedule {
             manifest.build_on(&parent);
         }
 
+        // The interrupted backup is of use only if it has the same parent.
         if let Some(unfinished) =
             unfinished.filter(|unfinished| unfinished.parent == manifest.parent)
         {
@@ -295,7 +310,7 @@ impl FullSchedule {
 }
 
 /// Fills in the quotas and indexes of keyspaces.
-async fn read_settings(client: &Client, keyspaces: &mut [Saved]) -> Result<(), Failure> {
+async fn read_settings(client: &Client, keyspaces: &mut [SavedKeyspace]) -> Result<(), Failure> {
     let mut quotas = quotas::read(client).await?;
     for saved in keyspaces {
         saved.quotas = quotas.extract_if(.., |scope, _| scope.keyspace == saved.name).collect();
@@ -340,7 +355,7 @@ async fn is_dropped(client: &Client, keyspace: &KeyspaceInfo) -> bool {
 
 const WHY_WHOLE: &str =
     "usual causes: replicas were moved, replaced or down, heavy writes, or a new keyspace";
-const GOES_ON: &str = "nothing is lost; run the same command again to continue";
+const CONTINUE_HINT: &str = "nothing is lost; run the same command again to continue";
 /// A part is written and verified in memory, and uploaded with one request.
 const PART_BYTES: u32 = 64 << 20;
 /// Bytes of lines that each job collects. The manifest has an entry for each frame.

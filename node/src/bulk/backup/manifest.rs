@@ -39,7 +39,7 @@ pub(super) struct Manifest {
     /// Whether the backup can have a part of a transaction.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) allows_partial_transactions: bool,
-    pub(super) keyspaces: Vec<Saved>,
+    pub(super) keyspaces: Vec<SavedKeyspace>,
     /// Size of the manifest's own file.
     #[serde(skip)]
     pub(super) stored_bytes: u64,
@@ -56,7 +56,7 @@ pub(super) struct BackupId {
 
 /// What one backup has saved of a keyspace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Saved {
+pub(super) struct SavedKeyspace {
     pub(super) name: KeyspaceName,
     /// The keyspace's id in its cluster. A keyspace that is dropped and created again gets another
     /// id.
@@ -98,7 +98,7 @@ pub(super) struct SavedPartition {
 /// A range of a part that can be decompressed alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RecordFrame {
-    /// Index into `Saved::parts`.
+    /// Index into `SavedKeyspace::parts`.
     pub(super) part: usize,
     pub(super) offset: u64,
     pub(super) stored_bytes: u64,
@@ -151,7 +151,7 @@ impl Manifest {
             ended_at: now.0,
             policy: None,
             allows_partial_transactions: false,
-            keyspaces: keyspaces.iter().map(Saved::new).collect(),
+            keyspaces: keyspaces.iter().map(SavedKeyspace::new).collect(),
             stored_bytes: 0,
         }
     }
@@ -171,12 +171,12 @@ impl Manifest {
     pub(super) fn resume(&mut self, unfinished: &Self) {
         for saved in &mut self.keyspaces {
             if let Some(earlier) = unfinished.keyspace(&saved.id) {
-                *saved = Saved { settings: saved.settings.clone(), ..earlier.clone() };
+                *saved = SavedKeyspace { settings: saved.settings.clone(), ..earlier.clone() };
             }
         }
     }
 
-    pub(super) fn keyspace(&self, id: &str) -> Option<&Saved> {
+    pub(super) fn keyspace(&self, id: &str) -> Option<&SavedKeyspace> {
         self.keyspaces.iter().find(|saved| saved.id == id)
     }
 
@@ -187,8 +187,8 @@ impl Manifest {
     /// Encodes the manifest as it is stored.
     pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
         let mut bytes = serde_json::to_vec(self)?;
-        let seal = seal(&bytes);
-        bytes.extend_from_slice(seal.as_bytes());
+        let second_line = digest_line(&bytes);
+        bytes.extend_from_slice(second_line.as_bytes());
         zstd::bulk::compress(&bytes, zstd::DEFAULT_COMPRESSION_LEVEL)
     }
 
@@ -201,7 +201,7 @@ impl Manifest {
         let bytes = zstd::decode_all(stored).map_err(|_| Unreadable::Damaged)?;
         let end = bytes.iter().position(|byte| *byte == b'\n').ok_or(Unreadable::Damaged)?;
         let (line, rest) = bytes.split_at(end);
-        if rest != seal(line).as_bytes() {
+        if rest != digest_line(line).as_bytes() {
             return Err(Unreadable::Damaged);
         }
 
@@ -209,7 +209,7 @@ impl Manifest {
             .map_err(|_| Unreadable::Damaged)?
             .shoal_backup
         {
-            VERSION => serde_json::from_slice(line).ok().filter(Self::is_sound),
+            VERSION => serde_json::from_slice(line).ok().filter(Self::is_valid),
             version => return Err(Unreadable::Newer { version }),
         };
         manifest
@@ -218,8 +218,8 @@ impl Manifest {
     }
 
     /// Returns whether the chain cannot be a cycle, and all frames lie within their parts.
-    fn is_sound(&self) -> bool {
-        let is_sound = |saved: &Saved| {
+    fn is_valid(&self) -> bool {
+        let is_valid = |saved: &SavedKeyspace| {
             let fits = |frame: &RecordFrame, part: &Part| {
                 frame.offset.saturating_add(frame.stored_bytes) <= part.stored_bytes
             };
@@ -229,11 +229,11 @@ impl Manifest {
                     .all(|frame| saved.parts.get(frame.part).is_some_and(|part| fits(frame, part)))
         };
         self.parent.as_ref().is_none_or(|parent| parent.number < self.id.number)
-            && self.keyspaces.iter().all(is_sound)
+            && self.keyspaces.iter().all(is_valid)
     }
 }
 
-impl Saved {
+impl SavedKeyspace {
     /// Describes a keyspace of which nothing is saved yet.
     pub(super) fn new(info: &KeyspaceInfo) -> Self {
         Self {
@@ -327,7 +327,7 @@ fn date_of(now: WallTime) -> String {
 }
 
 /// Returns the second line of a manifest.
-fn seal(line: &[u8]) -> String {
+fn digest_line(line: &[u8]) -> String {
     format!("\n{{\"blake3\":\"{}\"}}\n", blake3::hash(line))
 }
 

@@ -123,6 +123,8 @@ fn merge(mut runs: Vec<OpenRun>, mut emit: impl FnMut(&[u8]) -> io::Result<()>) 
         heads.extend(run.next_name()?.map(|name| Reverse((name, index))));
     }
 
+    // The heap yields lines by key, and for one key by run, the newest first. Only the lines of
+    // that first run are kept. The others must still be read, to advance their runs.
     let mut lines = Vec::new();
     let mut newest = None;
     while let Some(Reverse((name, index))) = heads.pop() {

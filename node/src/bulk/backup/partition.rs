@@ -1,5 +1,9 @@
 //! Saves one partition of a keyspace: its changes since the last position, or else all of it.
 //!
+//! Each replica has a *change feed*, which lists the keys that it has changed lately. A *position*
+//! says how far the backup has followed the feed of each replica. A *pinned* read includes every
+//! replica of the position, so it sees all writes that their feeds have listed.
+//!
 //! Source: docs/design/backups.md. Bound: memory holds one frame of lines, and `KEYS_BYTES_MAX` of
 //! changed keys.
 //! Invariant: each replica in a stored position took part in all reads before it. A replica that
@@ -23,7 +27,7 @@ use tokio::sync::{Mutex, Semaphore};
 
 use super::repository::in_thread;
 use super::writer::{BackupWriter, PartitionProgress, RunKind, compress};
-use crate::bulk::import::may_pass;
+use crate::bulk::import::is_transient;
 use crate::bulk::whole_scan::{WholeScan, is_saved, name_of};
 use crate::cluster::locate::replicas_max;
 use crate::terminal::failure::Failure;
@@ -37,7 +41,7 @@ pub(super) struct KeyspaceBackup<'a, 'w> {
     pub(super) frame_bytes: usize,
     pub(super) limits: ReadLimits,
     pub(super) writer: &'a Mutex<BackupWriter<'w>>,
-    pub(super) absences: &'a Absences,
+    pub(super) awaited_nodes: &'a AwaitedNodes,
     pub(super) bar: &'a ProgressBar,
 }
 
@@ -57,7 +61,7 @@ impl ReadLimits {
 }
 
 /// When the backup first waited for each node.
-pub(super) type Absences = RefCell<BTreeMap<NodeId, Instant>>;
+pub(super) type AwaitedNodes = RefCell<BTreeMap<NodeId, Instant>>;
 
 struct PartitionBackup<'a, 'w> {
     shared: &'a KeyspaceBackup<'a, 'w>,
@@ -92,6 +96,8 @@ impl KeyspaceBackup<'_, '_> {
             progress: PartitionProgress::default(),
         };
 
+        // An interrupted scan continues only if the feeds still reach back to its beginning.
+        // Otherwise the changes to the rows that it has saved cannot be found.
         if let Some(cursor) = saved.cursor {
             if partition.changes(&partition.position, 0).await?.is_none() {
                 return partition.save_whole().await;
@@ -106,7 +112,7 @@ impl PartitionBackup<'_, '_> {
     async fn save_whole(&mut self) -> Result<(), Failure> {
         let shared = self.shared;
         let _permit = shared.limits.scans.acquire().await;
-        self.position = insist(async || self.reader.position().await).await?;
+        self.position = with_retries(async || self.reader.position().await).await?;
         self.begin(RunKind::Whole);
         self.scan(None).await
     }
@@ -151,7 +157,7 @@ impl PartitionBackup<'_, '_> {
             if pages_count.is_multiple_of(COMPARED_PAGES)
                 && !self.shared.keyspace.info().spec.kind.has_votes()
             {
-                let present = insist(async || self.reader.position().await).await?;
+                let present = with_retries(async || self.reader.position().await).await?;
                 scan.can_list = present.writes_since(&compared_at) > take(&mut rows_count) / 2;
                 compared_at = present;
             }
@@ -208,11 +214,11 @@ impl PartitionBackup<'_, '_> {
         if since.is_empty() {
             return Ok(None);
         }
-        if let Some(changes) = insist(&list).await? {
+        if let Some(changes) = with_retries(&list).await? {
             return Ok(Some(changes));
         }
-        insist(async || self.await_replicas(since).await).await?;
-        insist(&list).await
+        with_retries(async || self.await_replicas(since).await).await?;
+        with_retries(&list).await
     }
 
     /// Returns the present position once it has all nodes of `followed`, except those that were
@@ -227,7 +233,7 @@ impl PartitionBackup<'_, '_> {
         };
         let is_awaited = |node| {
             self.shared
-                .absences
+                .awaited_nodes
                 .borrow_mut()
                 .entry(node)
                 .or_insert_with_key(begin_waiting)
@@ -239,8 +245,8 @@ impl PartitionBackup<'_, '_> {
             if info.spec.level.is_local() { info.spec.class.n.into() } else { replicas_max(info) };
         loop {
             let present = self.reader.position().await?;
-            // If all replicas respond, the partition has moved away from a missing node, which will
-            // not return.
+            // If a full set of replicas responds, the missing node no longer holds the partition,
+            // and waiting for it is useless.
             let replicas_count = present.missing_in(&BackupPosition::default()).len();
             let has_all = replicas_count >= listed_count;
             if has_all || !followed.missing_in(&present).into_iter().any(is_awaited) {
@@ -298,13 +304,10 @@ impl PartitionBackup<'_, '_> {
             retries.pinned_count += 1;
             // A replica can report its position and still refuse a row. Any quorum then finishes
             // this backup.
-            let is_hopeless = retries.pinned_count >= PINNED_FAILURES_MAX
+            let must_unpin = retries.pinned_count >= PINNED_FAILURES_MAX
                 && retries.since.is_some_and(|since| since.elapsed() >= RETRY_FOR / 2);
-            self.position = if is_hopeless {
-                BackupPosition::default()
-            } else {
-                self.position.within(&present)
-            };
+            self.position =
+                if must_unpin { BackupPosition::default() } else { self.position.within(&present) };
         }
         Ok(())
     }
@@ -342,7 +345,9 @@ impl PartitionBackup<'_, '_> {
 impl Retries {
     /// Waits for the next attempt, or returns the error if there is to be none.
     async fn pause(&mut self, error: Error) -> Result<(), Failure> {
-        if !may_pass(&error) || self.since.get_or_insert_with(Instant::now).elapsed() >= RETRY_FOR {
+        if !is_transient(&error)
+            || self.since.get_or_insert_with(Instant::now).elapsed() >= RETRY_FOR
+        {
             return Err(error.into());
         }
         self.count += 1;
@@ -361,7 +366,9 @@ fn lines_of(row: Row) -> Result<Vec<String>, Failure> {
 }
 
 /// Repeats a request that is not pinned.
-pub(super) async fn insist<T>(request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Failure> {
+pub(super) async fn with_retries<T>(
+    request: impl AsyncFn() -> Result<T, Error>,
+) -> Result<T, Failure> {
     let mut retries = Retries::default();
     loop {
         match request().await {
@@ -377,7 +384,8 @@ const KEYS_BYTES_MAX: usize = 32 << 20;
 const RUNS_MAX: usize = 64;
 /// Reads of changed keys at a time.
 const READS_MAX: usize = 32;
-/// The same for all partitions together, unless `--jobs` allows more. Guess.
+/// The same for all partitions together, unless `--jobs` allows more. Guess. More put more load on
+/// the cluster; with fewer, the last passes take longer, during which transactions may be paused.
 const SHARED_READS_MIN: usize = 1_024;
 /// Rows of a page: as many as a coordinator asks of a replica at a time, or fewer for small frames.
 const PAGE_ROWS_MAX: u32 = 2_000;
@@ -388,7 +396,9 @@ const COMPARED_PAGES: u64 = 32;
 /// their timeouts.
 const RETRY_FOR: Duration = Duration::from_secs(120);
 const PINNED_FAILURES_MAX: u32 = 6;
-/// How long one backup waits for a followed node. Guess: the time of a restart.
+/// How long one backup waits for a followed node. Guess: the time of a restart. With less, a
+/// restart makes the backup save partitions whole; with more, a node that is down delays it for
+/// longer.
 const RESTART_WITHIN: Duration = Duration::from_secs(30);
 /// Each pause is this much longer than the one before.
 const PAUSE_STEP: Duration = Duration::from_millis(200);

@@ -107,10 +107,10 @@ impl Retention {
         let first =
             kept.first().filter(|first| first.damage.is_none()).map_or(0, |first| first.id.number);
         let is_garbage = |path: &str| {
-            let is_settled = |number: u64| {
+            let may_clean_up = |number: u64| {
                 (number < first || intact.contains(&number)) && !spared.contains(&number)
             };
-            number_of_part(path).is_some_and(is_settled) && !named.contains(path)
+            number_of_part(path).is_some_and(may_clean_up) && !named.contains(path)
         };
         Ok(Pruning {
             backups: old.iter().map(|backup| backup.id.clone()).collect(),
@@ -142,6 +142,7 @@ impl Retention {
             .position(|backup| backup.ended_at >= since)
             .unwrap_or(by_count);
 
+        // A backup that stays needs its parent, and so on back to a full one.
         for (index, backup) in backups.iter().enumerate().rev() {
             if let Some(parent) = backup.parent.as_ref().filter(|_| index >= first) {
                 first = first.min(backups.partition_point(|earlier| earlier.id < *parent));

@@ -69,19 +69,19 @@ pub(crate) struct Args {
 /// The state of the keyspace to restore into.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TargetState {
-    Nothing,
+    Missing,
     Empty,
     /// It contains an interrupted restore of the same backup.
     Begun,
     /// It contains data of clients, and `--as-new` allows writing over it.
-    Living,
+    InUse,
 }
 
 /// A saved keyspace and the keyspace to write it into.
 struct RestoreTarget<'a> {
     saved: &'a KeyspaceContent,
     into: &'a KeyspaceName,
-    there: TargetState,
+    state: TargetState,
     /// Number of records, and of those that differ from the current data; counted only in a dry
     /// run.
     records: usize,
@@ -97,7 +97,7 @@ struct Restore<'a> {
     /// When the backup began.
     saved_at: WallTime,
     /// Directory with the progress of the restore.
-    memory: PathBuf,
+    progress_dir: PathBuf,
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
@@ -112,13 +112,19 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 
     // Check all files and all target keyspaces before anything is written.
     chain.verify(&repository).await.map_err(hint_at_intact)?;
-    let memory = args.memory(connect, &id)?;
-    let restore =
-        Restore { args: &args, connect, client, repository, saved_at: chain.began_at, memory };
+    let progress_dir = args.progress_dir(connect, &id)?;
+    let restore = Restore {
+        args: &args,
+        connect,
+        client,
+        repository,
+        saved_at: chain.began_at,
+        progress_dir,
+    };
     let mut targets = Vec::new();
     for saved in &chain.keyspaces {
         let into = args.into.as_ref().unwrap_or(&saved.name);
-        let there = restore.look(saved, into).await?;
+        let state = restore.check_target(saved, into).await?;
         if into.as_str() == ACCESS_KEYSPACE {
             note(
                 "warning: restoring `access` returns all groups to the time of the backup: removed members return, \
@@ -127,21 +133,26 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         }
         let (records, differing) =
             if args.dry_run { restore.count(saved, into).await? } else { (0, None) };
-        targets.push(RestoreTarget { saved, into, there, records, differing });
+        targets.push(RestoreTarget { saved, into, state, records, differing });
     }
     if args.dry_run {
         return print(&targets, out).and_then(|()| check_nothing_left_out(&chain.left_out));
     }
 
     let mut all = LineCounts::default();
-    for RestoreTarget { saved, into, there, .. } in targets {
-        let counts = restore.restore(saved, into, there).await?;
+    for RestoreTarget { saved, into, state, .. } in targets {
+        let counts = restore.restore(saved, into, state).await?;
         let LineCounts { lines, imported, expired, failed, .. } = counts;
         let superseded = saved.records.saturating_sub(lines);
         if out.is_json() {
             out.document(&json!({
-                "backup": id, "keyspace": saved.name, "into": into, "records": imported,
-                "superseded": superseded, "expired": expired, "failed": failed,
+                "backup": id,
+                "keyspace": saved.name,
+                "into": into,
+                "records": imported,
+                "superseded": superseded,
+                "expired": expired,
+                "failed": failed,
             }))?;
         } else {
             note(format_args!(
@@ -169,8 +180,9 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 
     // The progress is deleted only at the end: until then the same command needs it to recognise
     // its own writes. An empty backup has none.
-    if restore.memory.exists() {
-        forget(&restore.memory).map_err(|error| Failure::file(&restore.memory, &error))?;
+    if restore.progress_dir.exists() {
+        remove_progress(&restore.progress_dir)
+            .map_err(|error| Failure::file(&restore.progress_dir, &error))?;
     }
 
     let LineCounts { lines, failed, .. } = all;
@@ -197,8 +209,8 @@ impl Args {
         if self.choice.backup.is_none() {
             let keyspaces = client.list_keyspaces().await?;
             for (age, id) in repository.ids().await?.into_iter().rev().enumerate() {
-                let memory = self.memory(connect, &id)?;
-                if keyspaces.iter().any(|info| memory.join(info.id.to_string()).exists()) {
+                let progress_dir = self.progress_dir(connect, &id)?;
+                if keyspaces.iter().any(|info| progress_dir.join(info.id.to_string()).exists()) {
                     // That restore may have been given up long ago, and the latest backup may have
                     // what it was to undo.
                     if self.as_new && age > 0 {
@@ -216,7 +228,7 @@ impl Args {
 
     /// Returns the directory for the progress, whose name depends on the cluster, the backup and
     /// the options.
-    fn memory(&self, connect: &Connect, id: &BackupId) -> Result<PathBuf, Failure> {
+    fn progress_dir(&self, connect: &Connect, id: &BackupId) -> Result<PathBuf, Failure> {
         let mut hash = blake3::Hasher::new();
         hash.update(format!("{} {id} {BATCH_BYTES}", connect.url()?.ca).as_bytes());
         let names: BTreeSet<&KeyspaceName> = self.keyspaces.iter().collect();
@@ -231,7 +243,7 @@ impl Args {
 impl Restore<'_> {
     /// Determines the state of the keyspace to restore into, and fails if the restore must not
     /// write to it.
-    async fn look(
+    async fn check_target(
         &self,
         saved: &KeyspaceContent,
         into: &KeyspaceName,
@@ -240,12 +252,12 @@ impl Restore<'_> {
             Err(error) if error.code() == "unknown_keyspace" && !self.args.as_new => {
                 return placement::check_new(&self.client, saved, into)
                     .await
-                    .map(|()| TargetState::Nothing);
+                    .map(|()| TargetState::Missing);
             }
             found => found?,
         };
         placement::check_existing(saved, &info)?;
-        if self.memory_of(saved, &info).exists() {
+        if self.progress_dir_of(saved, &info).exists() {
             return Ok(TargetState::Begun);
         }
 
@@ -266,7 +278,7 @@ impl Restore<'_> {
                     format!("`{into}` and the saved `{}` have different layouts", saved.name),
                 )
             };
-            return if is_same { Ok(TargetState::Living) } else { Err(failure()) };
+            return if is_same { Ok(TargetState::InUse) } else { Err(failure()) };
         }
 
         // An existing keyspace must be empty, and have matching settings.
@@ -282,16 +294,16 @@ impl Restore<'_> {
             ));
         }
 
-        let here = info.spec;
-        let there = saved.settings.spec;
+        let existing = info.spec;
+        let wanted = saved.settings.spec;
         // A default ttl would shorten the life of values without an expiry. An expiring keyspace
         // has no such values.
-        let is_ttl_right = here.ttl_s().is_none() || here.ttl_max_s().is_some();
-        let kind = here.changed(there.quorum(), there.ttl_s()).map(|spec| spec.kind);
-        if (here.layout, kind) != (there.layout, Some(there.kind))
-            || !is_ttl_right
-            || there.no_dictionary && !here.no_dictionary
-        {
+        let is_ttl_right = existing.ttl_s().is_none() || existing.ttl_max_s().is_some();
+        // The quorum and the ttl are set at the end of the restore, so they may differ now.
+        let kind = existing.changed(wanted.quorum(), wanted.ttl_s()).map(|spec| spec.kind);
+        let is_same_kind = existing.layout == wanted.layout && kind == Some(wanted.kind);
+        let is_dictionary_right = existing.no_dictionary || !wanted.no_dictionary;
+        if !(is_same_kind && is_ttl_right && is_dictionary_right) {
             let failure = format!(
                 "`{into}` is empty, but its kind, layout, conflict mode, ttl or dictionary differs from the backup"
             );
@@ -306,36 +318,41 @@ impl Restore<'_> {
         &self,
         saved: &KeyspaceContent,
         into: &KeyspaceName,
-        there: TargetState,
+        state: TargetState,
     ) -> Result<LineCounts, Failure> {
         let settings = saved.settings.spec;
-        match there {
-            TargetState::Nothing => {
+        match state {
+            TargetState::Missing => {
+                // The default ttl is set at the end, except in an expiring keyspace, where every
+                // value has an expiry anyway.
                 let ttl_s = settings.ttl_max_s().and(settings.ttl_s());
                 let area = placement::area(saved, into);
                 self.client
                     .create_keyspace_in(into.as_str(), settings.with_ttl(ttl_s), area)
                     .await?;
             }
-            TargetState::Empty | TargetState::Living => {}
+            TargetState::Empty | TargetState::InUse => {}
             TargetState::Begun => {
                 note(format_args!("note: continuing the interrupted restore into {into}"))
             }
         }
 
         let keyspace = self.client.keyspace(into.as_str()).await?;
-        let memory = self.memory_of(saved, keyspace.info());
-        let mut finished = FinishedBatches::open(memory.clone())?;
+        let progress_dir = self.progress_dir_of(saved, keyspace.info());
+        let mut finished = FinishedBatches::open(progress_dir.clone())?;
         // Indexes come first, so that they are ready when the last record is written.
         if !self.args.as_new {
             indexes::restore(&saved.indexes, &keyspace).await?;
         }
 
         let bar = progress::bytes(Some(saved.bytes)).with_message(into.to_string());
-        let mut records = MergedRecords::start(&self.repository, saved, memory);
+        let mut records = MergedRecords::start(&self.repository, saved, progress_dir);
         let mut batches_count = 0;
         while let Some(batch) = records.next().await? {
             batches_count += 1;
+
+            // The merge always gives the same batches, so those of an interrupted restore are
+            // skipped.
             if batches_count > finished.count {
                 let mut import = self.import(&keyspace, &finished.ledger())?;
                 import.source = format!("{}, ", saved.name);
@@ -387,8 +404,8 @@ impl Restore<'_> {
         Ok((count, import.map(|_| differing)))
     }
 
-    fn import(&self, keyspace: &Keyspace, memory: &Path) -> Result<Import<'_>, Failure> {
-        let mut import = Import::open(self.connect, self.client.clone(), keyspace.clone(), memory)?;
+    fn import(&self, keyspace: &Keyspace, ledger: &Path) -> Result<Import<'_>, Failure> {
+        let mut import = Import::open(self.connect, self.client.clone(), keyspace.clone(), ledger)?;
         import.restore(self.saved_at, self.args.without_expiry);
         import.in_flight = self.args.jobs.into();
         if self.args.as_new {
@@ -399,43 +416,46 @@ impl Restore<'_> {
 
     /// Returns the directory with the progress for one keyspace. Another repository can have a
     /// backup with the same id.
-    fn memory_of(&self, saved: &KeyspaceContent, into: &KeyspaceInfo) -> PathBuf {
-        self.memory.join(into.id.to_string()).join(saved.digest())
+    fn progress_dir_of(&self, saved: &KeyspaceContent, into: &KeyspaceInfo) -> PathBuf {
+        self.progress_dir.join(into.id.to_string()).join(saved.digest())
     }
 }
 
 /// Renames the progress before deleting it: a restore that found half of it would apply the other
 /// half twice.
-fn forget(memory: &Path) -> io::Result<()> {
-    let forgotten = memory.with_extension("done");
-    std::fs::rename(memory, &forgotten)?;
+fn remove_progress(progress_dir: &Path) -> io::Result<()> {
+    let forgotten = progress_dir.with_extension("done");
+    std::fs::rename(progress_dir, &forgotten)?;
     std::fs::remove_dir_all(forgotten)
 }
 
 fn print(targets: &[RestoreTarget<'_>], out: &mut Output) -> Result<(), Failure> {
-    let word = |there| match there {
-        TargetState::Nothing => "new",
+    let word = |state| match state {
+        TargetState::Missing => "new",
         TargetState::Empty => "empty",
         TargetState::Begun => "begun",
-        TargetState::Living => "in use",
+        TargetState::InUse => "in use",
     };
 
     if out.is_json() {
-        return targets.iter().try_for_each(|RestoreTarget { saved, into, there, records, differing }| {
-            let state = word(*there);
-            let name = &saved.name;
-            out.document(
-                &json!({ "keyspace": name, "into": into, "records": records, "state": state, "differing": differing }),
-            )
-        });
+        for RestoreTarget { saved, into, state, records, differing } in targets {
+            out.document(&json!({
+                "keyspace": saved.name,
+                "into": into,
+                "records": records,
+                "state": word(*state),
+                "differing": differing,
+            }))?;
+        }
+        return Ok(());
     }
 
     let head = ["KEYSPACE", "RECORDS", "INTO", "STATE"].map(str::to_owned).to_vec();
-    let rows = targets.iter().map(|RestoreTarget { saved, into, there, records, differing }| {
+    let rows = targets.iter().map(|RestoreTarget { saved, into, state, records, differing }| {
         let differing = differing.map_or_else(String::new, |count| {
             format!(", {}", plural_as(count, "record differs", "records differ"))
         });
-        let state = format!("{}{differing}", word(*there));
+        let state = format!("{}{differing}", word(*state));
         vec![saved.name.to_string(), records.to_string(), into.to_string(), state]
     });
     out.table(&std::iter::once(head).chain(rows).collect::<Vec<_>>())?;

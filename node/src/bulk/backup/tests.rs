@@ -280,15 +280,15 @@ async fn stray_and_copied_files_stop_nothing_and_are_not_pruned() {
 
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
-    let mut strays = Vec::new();
+    let mut foreign_files = Vec::new();
     let folders = ["", "backups", "locks", "parts", "parts/000001"].map(|folder| root.join(folder));
     for folder in &folders {
         fs::create_dir_all(folder).unwrap();
         for name in
             [&b"Icon\r"[..], b"caf\xe9.txt", b"manifest.json", b"000009", b"000009-notes.json.zst"]
         {
-            strays.push(folder.join(OsStr::from_bytes(name)));
-            fs::write(strays.last().unwrap(), "{}").unwrap();
+            foreign_files.push(folder.join(OsStr::from_bytes(name)));
+            fs::write(foreign_files.last().unwrap(), "{}").unwrap();
         }
         for (link, target) in
             [("cycle", "."), ("itself", "itself"), ("dangling", "nowhere"), ("1", "000002")]
@@ -315,7 +315,7 @@ async fn stray_and_copied_files_stop_nothing_and_are_not_pruned() {
                 if !copy.exists() {
                     fs::create_dir_all(copy.parent().unwrap()).unwrap();
                     fs::copy(root.join(path), &copy).unwrap();
-                    strays.push(copy);
+                    foreign_files.push(copy);
                 }
             }
         }
@@ -326,7 +326,7 @@ async fn stray_and_copied_files_stop_nothing_and_are_not_pruned() {
     lock::remove_all(&rig.repository).await.unwrap();
     assert_eq!(rig.restored(None).await.unwrap(), flags(&[2, 3]));
     assert_eq!(rig.repository.list(PARTS).await.unwrap().len(), 2);
-    assert_eq!(strays.iter().find(|stray| !stray.exists()), None);
+    assert_eq!(foreign_files.iter().find(|foreign| !foreign.exists()), None);
     for folder in folders.iter() {
         fs::remove_dir(folder.join("lost+found")).unwrap();
     }
@@ -384,8 +384,8 @@ async fn pruning_deletes_whole_chains_and_spares_a_running_backup() {
         rig.day = day;
         rig.back_up(key).await;
     }
-    for stray in ["parts/000006/app.0123456789abcdef.ndjson.zst", "parts/000001/README"] {
-        rig.repository.put(stray, Vec::new()).await.unwrap();
+    for foreign in ["parts/000006/app.0123456789abcdef.ndjson.zst", "parts/000001/README"] {
+        rig.repository.put(foreign, Vec::new()).await.unwrap();
     }
     let running = rig.begin_with(7).await;
 

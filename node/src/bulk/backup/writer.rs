@@ -3,6 +3,9 @@
 //!
 //! Invariants: a part is durable before a checkpoint or a manifest names it, and is never written
 //! again. Only a backup whose whole chain is present gets a manifest.
+//!
+//! A *frame* is a compressed block of records, and a *part* is a file of frames. A *checkpoint* is
+//! the manifest of the unfinished backup, from which an interrupted one continues.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
@@ -12,7 +15,7 @@ use shoal_protocol::time::WallTime;
 
 use super::catalog::Catalog;
 use super::lock::RepositoryLock;
-use super::manifest::{Manifest, Part, RecordCounts, RecordFrame, Saved, SavedPartition};
+use super::manifest::{Manifest, Part, RecordCounts, RecordFrame, SavedKeyspace, SavedPartition};
 use super::repository::{CHECKPOINT, PARTS, Repository, manifest_path, unique_name};
 use crate::terminal::failure::{DAMAGED, Failure};
 
@@ -29,8 +32,8 @@ pub(super) struct BackupWriter<'a> {
     part_bytes: u64,
     part_bytes_max: u64,
     /// Stored bytes of the parts since the last checkpoint, and the time of that checkpoint.
-    unnoted_bytes: u64,
-    noted_at: Instant,
+    bytes_since_checkpoint: u64,
+    checkpoint_at: Instant,
 }
 
 /// Further records of a partition, and how far they take it.
@@ -64,7 +67,7 @@ impl<'a> BackupWriter<'a> {
         part_bytes_max: u64,
     ) -> Result<Self, Failure> {
         let parts = vec![Vec::new(); manifest.keyspaces.len()];
-        let noted_at = Instant::now();
+        let checkpoint_at = Instant::now();
         let mut writer = Self {
             repository,
             lock,
@@ -73,8 +76,8 @@ impl<'a> BackupWriter<'a> {
             parts,
             part_bytes: 0,
             part_bytes_max,
-            unnoted_bytes: 0,
-            noted_at,
+            bytes_since_checkpoint: 0,
+            checkpoint_at,
         };
         writer.store_manifest(CHECKPOINT).await?;
         Ok(writer)
@@ -131,7 +134,7 @@ impl<'a> BackupWriter<'a> {
     }
 
     /// Adds a keyspace as the current one. It replaces a dropped one of the same name.
-    pub(super) fn add_keyspace(&mut self, saved: Saved) {
+    pub(super) fn add_keyspace(&mut self, saved: SavedKeyspace) {
         self.keyspace = self.manifest.keyspaces.partition_point(|other| other.name < saved.name);
         if self.manifest.keyspaces.get(self.keyspace).is_some_and(|other| other.name == saved.name)
         {
@@ -187,29 +190,29 @@ impl<'a> BackupWriter<'a> {
             // cancels this call.
             self.repository.put(&part.path, bytes.clone()).await?;
             *bytes = Vec::new();
-            self.unnoted_bytes += part.stored_bytes;
+            self.bytes_since_checkpoint += part.stored_bytes;
             saved.parts.push(part);
         }
         self.part_bytes = 0;
 
         // A checkpoint grows with the backup, so large ones are stored less often.
         let cost = self.manifest.stored_bytes.saturating_sub(CHEAP_CHECKPOINT_BYTES);
-        if self.unnoted_bytes >= CHECKPOINT_RATIO * cost || self.is_checkpoint_late() {
+        if self.bytes_since_checkpoint >= CHECKPOINT_RATIO * cost || self.is_checkpoint_late() {
             self.store_manifest(CHECKPOINT).await?;
         }
         Ok(())
     }
 
     fn is_checkpoint_late(&self) -> bool {
-        self.noted_at.elapsed() >= CHECKPOINT_WITHIN
+        self.checkpoint_at.elapsed() >= CHECKPOINT_WITHIN
     }
 
     async fn store_manifest(&mut self, path: &str) -> Result<(), Failure> {
         self.lock.check(self.repository).await?;
         let bytes = self.manifest.encode()?;
         self.manifest.stored_bytes = bytes.len() as u64;
-        self.unnoted_bytes = 0;
-        self.noted_at = Instant::now();
+        self.bytes_since_checkpoint = 0;
+        self.checkpoint_at = Instant::now();
         self.repository.put(path, bytes).await
     }
 }

@@ -3,8 +3,9 @@
 //!
 //! Lines that may succeed later are retried, starting with the read: writes that were applied in
 //! the meantime are then visible and not repeated. Counter operations are repeated byte for byte.
-//! A client that can exceed the limits writes what only merges can make, and in a restore all that
-//! the cluster refuses.
+//! Some content can only come from concurrent writes, such as a key with several types, and
+//! replicas refuse it from an ordinary client. A second client, for which they skip these checks,
+//! writes it. In a restore, that client also writes all else that the cluster refuses.
 
 mod counting;
 
@@ -29,7 +30,7 @@ use super::chunk::{LineChunk, LineEffect, LineOutcome, ValidLine};
 use super::ledger::{ImportProgress, Ledger};
 use super::merged::{exceeds_alone, has_several_types};
 use super::plan::{Counters, ImportStep, ValuesAs, is_blind, siblings, steps};
-use super::refusal::{Tried, coded, is_forbidden, may_pass, note_error};
+use super::refusal::{LineAttempt, is_forbidden, is_transient, note_error, with_code};
 use super::{RETRY_FOR, documents, expiry};
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
@@ -69,8 +70,8 @@ struct PendingLine {
     place: Place,
     /// Whether the key is written without reading it first.
     is_blind: bool,
-    /// Whether the record was refused as larger than one client can make a key.
-    is_beyond: bool,
+    /// Whether the record was refused for a limit that only concurrent writes can exceed.
+    is_over_limit: bool,
     /// Whether only the last of several types is written.
     omits_hidden: bool,
 }
@@ -123,11 +124,14 @@ impl<'a> Applier<'a> {
     ) -> Result<(ImportProgress, Vec<LineOutcome>), Failure> {
         let mut outcomes = chunk.outcomes;
         let open = self.open(chunk.lines, &mut outcomes);
+
+        // Keys with several types always need the unchecked client. The others try the ordinary one
+        // first.
         let (mut unchecked, open): (Vec<_>, Vec<_>) =
             open.into_iter().partition(|open| has_several_types(&open.line.record.view));
 
         for (open, why) in self.write(&self.client, open, &mut outcomes).await? {
-            if self.is_restore || open.is_beyond {
+            if self.is_restore || open.is_over_limit {
                 unchecked.push(PendingLine { is_blind: false, ..open });
             } else {
                 outcomes.extend(open.line.outcomes(Err(why)));
@@ -160,7 +164,7 @@ impl<'a> Applier<'a> {
         for (open, why) in self.write(client, open, outcomes).await? {
             if is_forbidden(&why) && has_several_types(&open.line.record.view) {
                 shown.push(PendingLine { omits_hidden: true, ..open });
-            } else if is_forbidden(&why) && open.is_beyond {
+            } else if is_forbidden(&why) && open.is_over_limit {
                 outcomes.extend(open.line.outcomes(Err(BEYOND_LIMITS.to_owned())));
             } else {
                 outcomes.extend(open.line.outcomes(Err(why)));
@@ -192,12 +196,12 @@ impl<'a> Applier<'a> {
             let mut reason = None;
             for (open, tried) in open.into_iter().zip(tried) {
                 match tried {
-                    Tried::Done(effect) => outcomes.extend(open.line.outcomes(Ok(effect))),
-                    Tried::Bad(why) => refused.push((open, why)),
-                    Tried::Beyond(why) => {
-                        refused.push((PendingLine { is_beyond: true, ..open }, why))
+                    LineAttempt::Done(effect) => outcomes.extend(open.line.outcomes(Ok(effect))),
+                    LineAttempt::Bad(why) => refused.push((open, why)),
+                    LineAttempt::OverLimit(why) => {
+                        refused.push((PendingLine { is_over_limit: true, ..open }, why))
                     }
-                    Tried::Again(error) => {
+                    LineAttempt::Again(error) => {
                         reason = Some(error);
                         left.push(open);
                     }
@@ -242,10 +246,10 @@ impl<'a> Applier<'a> {
             batch.read(&open.key);
         }
         for (open, response) in open.iter().zip(send(batch).await?) {
-            let BatchResponse::Read(there) = response? else { continue };
+            let BatchResponse::Read(current) = response? else { continue };
             let steps = steps(
                 &open.line.record.view,
-                there.view(),
+                current.view(),
                 self.keyspace.info().spec.conflict(),
                 self.counters,
             );
@@ -272,10 +276,10 @@ impl<'a> Applier<'a> {
                     key,
                     place,
                     is_blind,
-                    is_beyond: false,
+                    is_over_limit: false,
                     omits_hidden: false,
                 }),
-                Err(error) => refused.extend(line.outcomes(Err(coded(&error)))),
+                Err(error) => refused.extend(line.outcomes(Err(with_code(&error)))),
             }
         }
         open
@@ -293,7 +297,11 @@ impl<'a> Applier<'a> {
     }
 
     /// Tries to apply every line, in order.
-    async fn attempt(&self, client: &Client, lines: &[PendingLine]) -> Result<Vec<Tried>, Failure> {
+    async fn attempt(
+        &self,
+        client: &Client,
+        lines: &[PendingLine],
+    ) -> Result<Vec<LineAttempt>, Failure> {
         let conflict = match self.keyspace.info().spec.kind {
             KeyspaceKind::Merging { conflict, .. } => conflict,
             KeyspaceKind::Consistent => {
@@ -303,27 +311,30 @@ impl<'a> Applier<'a> {
             }
         };
 
-        let mut tried: Vec<Option<Tried>> = lines.iter().map(|_| None).collect();
+        // `None` means that a line has had no error so far.
+        let mut tried: Vec<Option<LineAttempt>> = lines.iter().map(|_| None).collect();
         let snapshots = self.read(lines, &mut tried).await?;
-        let there = |at: usize| snapshots[at].as_ref().map_or(&View::Absent, Snapshot::view);
+        let current = |at: usize| snapshots[at].as_ref().map_or(&View::Absent, Snapshot::view);
 
+        // Plan the operations of each line from what its key holds now.
         let mut stages = BTreeMap::<u32, Vec<(usize, ImportStep<'_>)>>::new();
         for (at, open) in
             lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>()
         {
             let mut steps = self.values.record_steps(
                 &open.line.record,
-                there(at),
+                current(at),
                 conflict,
                 open.line.counters,
             );
             if self.values == ValuesAs::Siblings {
                 let read = snapshots[at].as_ref().filter(|_| !conflict.is_lww());
                 let has_edits = |path: &[String]| read.is_some_and(|read| read.has_edits(path));
-                steps = steps.and_then(|steps| siblings::beside(steps, there(at), has_edits));
+                steps = steps
+                    .and_then(|steps| siblings::keep_present_values(steps, current(at), has_edits));
             }
             match steps {
-                Err(why) => tried[at] = Some(Tried::Bad(why)),
+                Err(why) => tried[at] = Some(LineAttempt::Bad(why)),
                 Ok(steps) => {
                     for step in
                         steps.into_iter().filter(|step| !(step.is_hidden && open.omits_hidden))
@@ -334,6 +345,7 @@ impl<'a> Applier<'a> {
             }
         }
 
+        // Send them stage by stage. A line with an error takes no part in later stages.
         for mut steps in stages.into_values() {
             steps.retain(|(at, _)| tried[*at].is_none());
             let mut batched = Vec::new();
@@ -352,7 +364,7 @@ impl<'a> Applier<'a> {
             for some in batched.chunks(BATCH_COUNT_MAX) {
                 let some: Vec<_> = some
                     .iter()
-                    .filter(|(at, _)| !tried[*at].as_ref().is_some_and(Tried::is_refused))
+                    .filter(|(at, _)| !tried[*at].as_ref().is_some_and(LineAttempt::is_refused))
                     .collect();
                 let mut batch = client.batch();
                 for (at, step) in &some {
@@ -365,13 +377,14 @@ impl<'a> Applier<'a> {
             self.count(client, lines, counts, &mut tried).await?;
         }
 
+        // A limit may be exceeded only for an exported record that is too large by itself.
         let may_exceed =
-            |at: usize| self.has_records && exceeds_alone(&lines[at].line.record.view, there(at));
+            |at: usize| self.has_records && exceeds_alone(&lines[at].line.record.view, current(at));
         let results = tried.into_iter().enumerate().map(|(at, tried)| match tried {
-            Some(Tried::Beyond(why)) if !may_exceed(at) => Tried::Bad(why),
+            Some(LineAttempt::OverLimit(why)) if !may_exceed(at) => LineAttempt::Bad(why),
             Some(tried) => tried,
-            None if lines[at].omits_hidden => Tried::Bad(SEVERAL_TYPES.to_owned()),
-            None => Tried::Done(LineEffect::Imported),
+            None if lines[at].omits_hidden => LineAttempt::Bad(SEVERAL_TYPES.to_owned()),
+            None => LineAttempt::Done(LineEffect::Imported),
         });
         Ok(results.collect())
     }
@@ -381,7 +394,7 @@ impl<'a> Applier<'a> {
     async fn read(
         &self,
         lines: &[PendingLine],
-        tried: &mut [Option<Tried>],
+        tried: &mut [Option<LineAttempt>],
     ) -> Result<Vec<Option<Snapshot>>, Failure> {
         let mut snapshots: Vec<Option<Snapshot>> = lines.iter().map(|_| None).collect();
         let to_read: Vec<usize> = (0..lines.len()).filter(|at| !lines[*at].is_blind).collect();
@@ -389,6 +402,8 @@ impl<'a> Applier<'a> {
         for at in to_read.iter() {
             batch.read(&lines[*at].key);
         }
+
+        // A weak import repeats the reads that found no quorum, with one replica.
         let is_weak = self.w.is_some() && self.keyspace.info().spec.is_relaxed_write(self.w, None);
         let (failed, mut responses): (Vec<_>, Vec<_>) =
             to_read.into_iter().zip(send(batch).await?).partition(|(_, response)| {
@@ -431,19 +446,19 @@ async fn put_versioned(
     open: &PendingLine,
     condition: Condition,
     is_restore: bool,
-) -> Result<Tried, Failure> {
+) -> Result<LineAttempt, Failure> {
     let value = match versioned_value(&open.line.record) {
         Ok(value) => value,
-        Err(reason) => return Ok(Tried::Bad(reason)),
+        Err(reason) => return Ok(LineAttempt::Bad(reason)),
     };
 
     let error = open.key.versioned().put_value(value.clone(), condition).await.err();
     if matches!(error, Some(Error::Unmet(Unmet::Exists { .. }))) {
-        return Ok(Tried::Done(LineEffect::Skipped));
+        return Ok(LineAttempt::Done(LineEffect::Skipped));
     }
     let mut tried = None;
     note_error(&mut tried, error, is_restore)?;
-    Ok(tried.unwrap_or(Tried::Done(LineEffect::Imported)))
+    Ok(tried.unwrap_or(LineAttempt::Done(LineEffect::Imported)))
 }
 
 fn add(batch: &mut Batch, key: &Key, snapshot: Option<&Snapshot>, operation: Operation) {
@@ -461,7 +476,7 @@ async fn send(batch: Batch) -> Result<Vec<Result<BatchResponse, Error>>, Failure
     let count = batch.len();
     match batch.send().await {
         Ok(responses) => Ok(responses),
-        Err(error) if may_pass(&error) => Ok(vec![Err(error); count]),
+        Err(error) if is_transient(&error) => Ok(vec![Err(error); count]),
         Err(error) => Err(error.into()),
     }
 }

@@ -8,8 +8,9 @@ use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::WallTime;
 use shoal_server::json::record::JsonRecord;
 
-/// Applies `keep_live` to a record. A live document outlasts its values, and under `delete_wins`
-/// they end with it.
+/// Removes what has expired from a record, and returns whether anything is left. A document that
+/// has not expired stays, even without values. If it has expired, its fields end with it only under
+/// `delete_wins`.
 pub(super) fn prune(
     record: &mut JsonRecord,
     conflict: Conflict,
@@ -27,6 +28,7 @@ pub(super) fn prune(
         lifetime.expires_at.take_if(|_| without_expiry);
     }
 
+    // An empty map, and any map under `delete_wins`, is visible only while its document lives.
     let view = std::mem::replace(&mut record.view, View::Absent);
     let mut views = if let View::Conflict(views) = view { views } else { vec![view] };
     views.retain_mut(|view| {

@@ -103,6 +103,9 @@ pub(super) fn lines(
 ) -> io::Result<(Box<dyn Read>, LineForm)> {
     let mut text = BufReader::new(text);
     (0..options.skip_lines).try_for_each(|_| text.skip_until(b'\n').map(drop))?;
+
+    // Read up to the first line with content, which shows the format. Skipped lines become empty
+    // ones, so that the numbers of lines stay right.
     let mut head = vec![b'\n'; options.skip_lines.into()];
     while head.trim_ascii().is_empty()
         && text.by_ref().take(HEAD_BYTES - head.len() as u64).read_until(b'\n', &mut head)? > 0

@@ -51,8 +51,8 @@ impl Input {
             .map_err(|error| elsewhere(Failure::file(&imports, &error)))?;
         let mut file = match open_file(args)? {
             Some(file) if file.metadata()?.is_file() => file,
-            Some(mut stream) => kept(&mut stream, &imports)?,
-            None => kept(&mut io::stdin(), &imports)?,
+            Some(mut stream) => spool(&mut stream, &imports)?,
+            None => spool(&mut io::stdin(), &imports)?,
         };
 
         // The name is derived from the records and their destination, so it does not depend on the
@@ -94,7 +94,7 @@ fn unreadable(args: &Args, error: &io::Error) -> Failure {
 }
 
 /// Copies a stream into an unnamed file that disappears with this process.
-fn kept(stream: &mut impl Read, directory: &Path) -> Result<File, Failure> {
+fn spool(stream: &mut impl Read, directory: &Path) -> Result<File, Failure> {
     let failed = |error| Failure::file(directory, &error);
     let mut file = tempfile::tempfile_in(directory).map_err(failed)?;
     let bar = progress::bytes(None);

@@ -17,7 +17,7 @@ use shoal_client::BoundOperation;
 use shoal_protocol::codec;
 use shoal_server::os::private_files;
 
-use super::another;
+use super::foreign_ledger;
 use crate::terminal::failure::Failure;
 
 /// A position in the input; everything before it is processed.
@@ -115,11 +115,13 @@ impl Ledger {
             Self { path: path.to_owned(), file, counted: BTreeMap::new(), progress: None };
         let mut valid = 0;
         while let Some((entry, length)) = entry_at(&bytes[valid..]) {
-            ledger.learn(entry, (valid == 0).then_some(scope)).ok_or_else(|| another(path))?;
+            ledger
+                .apply_entry(entry, (valid == 0).then_some(scope))
+                .ok_or_else(|| foreign_ledger(path))?;
             valid += length;
         }
         if valid == 0 && !bytes.is_empty() {
-            return Err(another(path));
+            return Err(foreign_ledger(path));
         }
 
         // Cut off an incomplete last entry.
@@ -157,7 +159,7 @@ impl Ledger {
             .collect();
         self.write(&entries)?;
         for entry in entries {
-            self.learn(entry, None);
+            self.apply_entry(entry, None);
         }
         Ok(())
     }
@@ -188,12 +190,12 @@ impl Ledger {
     /// Forgets the acknowledged operations that set counters, so that the next import sets them
     /// again.
     pub(super) fn clear(&mut self) -> Result<(), Failure> {
-        self.learn(LedgerEntry::Cleared, None);
+        self.apply_entry(LedgerEntry::Cleared, None);
         self.write(&[LedgerEntry::Cleared])
     }
 
     /// Applies an entry to the state in memory; `None` if the file belongs to another import.
-    fn learn(&mut self, entry: LedgerEntry, as_first_of: Option<&str>) -> Option<()> {
+    fn apply_entry(&mut self, entry: LedgerEntry, as_first_of: Option<&str>) -> Option<()> {
         match (entry, as_first_of) {
             (LedgerEntry::Head { version, scope }, Some(expected)) => {
                 return (version == VERSION && scope == expected).then_some(());
@@ -225,11 +227,15 @@ impl Ledger {
             );
             bytes.extend_from_slice(&entry_bytes);
         }
-        let must_last = entries
+
+        // Only a bound operation must be durable before the import goes on. The loss of any other
+        // entry repeats work that is safe to repeat.
+        let needs_sync = entries
             .iter()
             .any(|entry| matches!(entry, LedgerEntry::Head { .. } | LedgerEntry::Bound(..)));
-        let written =
-            file.write_all(&bytes).and_then(|()| if must_last { file.sync_data() } else { Ok(()) });
+        let written = file
+            .write_all(&bytes)
+            .and_then(|()| if needs_sync { file.sync_data() } else { Ok(()) });
         written.map_err(|error| Failure::file(path, &error))
     }
 }

@@ -30,8 +30,8 @@ pub(super) fn has_siblings(view: &View) -> bool {
 
 /// Returns whether a limit that a write has met is due to the record itself, not to other content
 /// of its key.
-pub(super) fn exceeds_alone(record: &View, there: &View) -> bool {
-    parts_count(record) >= parts_count(there).max(2)
+pub(super) fn exceeds_alone(record: &View, current: &View) -> bool {
+    parts_count(record) >= parts_count(current).max(2)
 }
 
 fn parts_count(view: &View) -> usize {

@@ -3,6 +3,10 @@
 //! An import adds and replaces, but never removes what the record does not mention: existing
 //! elements and fields stay, as do concurrent values of other clients. A register that already has
 //! the record's values is not written. Only `--documents` replaces whole documents.
+//! A *step* is one operation. Steps are sent in *stages*, so that a later stage gets later
+//! timestamps. An *edit* is a counter addition or a set change on a field that holds a JSON number
+//! or array, which is its *base*. The *marker* is the hidden field that says that a document
+//! exists.
 //! Invariant: the types and siblings of a key or field are written in the record's order, because
 //! reads show the latest one.
 
@@ -62,7 +66,8 @@ pub(crate) enum Counters {
 pub(super) enum ValuesAs {
     /// Each replaces the present values of its register.
     Replacements,
-    /// The present values of registers stay; `siblings::beside` adapts the steps to that.
+    /// The present values of registers stay; `siblings::keep_present_values` adapts the steps to
+    /// that.
     Siblings,
     /// A map that has only values replaces all that its key holds.
     Documents,
@@ -74,14 +79,14 @@ impl ValuesAs {
     pub(super) fn record_steps<'a>(
         self,
         record: &'a JsonRecord,
-        there: &View,
+        current: &View,
         conflict: Conflict,
         counters: Counters,
     ) -> Result<Vec<ImportStep<'a>>, String> {
-        let mut steps = self.steps(&record.view, there, conflict, counters)?;
+        let mut steps = self.steps(&record.view, current, conflict, counters)?;
         let Some(lifetime) = record.lifetime else { return Ok(steps) };
 
-        let is_new = *there == View::Absent;
+        let is_new = *current == View::Absent;
         if is_new
             && !matches!(steps.first(), Some(ImportStep { innermost: Operation::Patch(_), .. }))
         {
@@ -100,16 +105,16 @@ impl ValuesAs {
         Ok(steps)
     }
 
-    /// Returns the steps from the current content `there` to the record's content. A new map is one
-    /// patch if it fits, which is cheaper than a write for each field and never shows half.
+    /// Returns the steps from the current content `current` to the record's content. A new map is
+    /// one patch if it fits, which is cheaper than a write for each field and never shows half.
     fn steps<'a>(
         self,
         record: &'a View,
-        there: &View,
+        current: &View,
         conflict: Conflict,
         counters: Counters,
     ) -> Result<Vec<ImportStep<'a>>, String> {
-        if self == Self::Documents && plain_fields_count(record).is_some() && record != there {
+        if self == Self::Documents && plain_fields_count(record).is_some() && record != current {
             let mut fields = steps(record, &View::Absent, conflict, counters)?;
             fields.retain(|step| !step.path.is_empty());
             let rest = fields.split_off(fields.len().min(PATCH_PARTS_MAX));
@@ -119,8 +124,8 @@ impl ValuesAs {
             return Ok(steps);
         }
 
-        let steps = steps(record, there, conflict, counters)?;
-        if let (View::Map(_), View::Absent, 2..=PATCH_PARTS_MAX) = (record, there, steps.len())
+        let steps = steps(record, current, conflict, counters)?;
+        if let (View::Map(_), View::Absent, 2..=PATCH_PARTS_MAX) = (record, current, steps.len())
             && !has_several_types(record)
             && steps.iter().map(|step| step.operation().bytes_count()).sum::<usize>()
                 <= PATCH_BYTES_MAX
@@ -166,10 +171,10 @@ pub(super) fn is_blind(record: &View, conflict: Conflict) -> bool {
     conflict.is_lww() && matches!(record, View::Register { .. })
 }
 
-/// Returns the steps from the current content `there` to the record's content.
+/// Returns the steps from the current content `current` to the record's content.
 pub(super) fn steps<'a>(
     record: &'a View,
-    there: &View,
+    current: &View,
     conflict: Conflict,
     counters: Counters,
 ) -> Result<Vec<ImportStep<'a>>, String> {
@@ -178,27 +183,27 @@ pub(super) fn steps<'a>(
         counters,
         is_mixed: has_several_types(record),
         counts: 0,
-        turn: TypeTurn::default(),
+        order: TypeOrder::default(),
         steps: Vec::new(),
     };
-    let mut there =
-        nested::views_at(there.clone(), &Path::new()).map_err(|error| error.to_string())?;
+    let mut current =
+        nested::views_at(current.clone(), &Path::new()).map_err(|error| error.to_string())?;
     let records = types_of(record);
 
     // Such a map shows only with a marker. The whole write that sets it also removes the hidden
     // fields of a deleted document.
     if let Some(map @ View::Map(fields)) = records.iter().find(|view| is_map(view))
         && (fields.is_empty() || conflict == Conflict::DeleteWins)
-        && !there.iter().any(is_map)
+        && !current.iter().any(is_map)
     {
-        check_types(records, &there)?;
+        check_types(records, &current)?;
         let mut creation =
             Operation::Patch(Patch::whole(Vec::new()).map_err(|error| error.to_string())?);
         creation.expire_by_default(last_expiry(map).filter(|at| *at < NEVER));
         planner.operate(&Rc::default(), creation);
-        there.clear();
+        current.clear();
     }
-    planner.place(records, &Rc::default(), &there)?;
+    planner.place(records, &Rc::default(), &current)?;
     Ok(planner.steps)
 }
 
@@ -210,14 +215,14 @@ struct Planner<'a> {
     is_mixed: bool,
     /// Number of counter operations so far.
     counts: u32,
-    turn: TypeTurn,
+    order: TypeOrder,
     steps: Vec<ImportStep<'a>>,
 }
 
 /// How the content that is being planned stands to the other types of its place, and of the places
 /// above it.
 #[derive(Clone, Copy, Default)]
-struct TypeTurn {
+struct TypeOrder {
     stage: u32,
     is_hidden: bool,
     /// Whether even equal values and flags are written, to give them a later date. The dates of
@@ -231,13 +236,13 @@ impl<'a> Planner<'a> {
         &mut self,
         records: &'a [View],
         path: &Rc<[&'a str]>,
-        there: &[View],
+        current: &[View],
     ) -> Result<(), String> {
-        check_types(records, there)?;
+        check_types(records, current)?;
 
         // Replacing a value also removes the edits of its field. Outside of maps, `Replace` removes
         // all other types.
-        let is_replaced = values_in(there)
+        let is_replaced = values_in(current)
             .zip(values_in(records))
             .is_some_and(|(old, new)| !are_equal(old, new, path));
         let keeps_types = !path.is_empty() || self.conflict != Conflict::Siblings;
@@ -247,23 +252,26 @@ impl<'a> Planner<'a> {
             View::Absent | View::Flag(_) | View::Map(_) | View::Conflict(_) => keeps_types,
         };
 
-        let outer = self.turn;
+        let outer = self.order;
         for (at, record) in records.iter().enumerate() {
             let start = self.steps.len();
             let is_last = at + 1 == records.len();
-            self.turn.is_hidden = outer.is_hidden || !is_last;
-            self.turn.is_rewritten |=
-                is_last && there.last().and_then(nested::tag) != nested::tag(record);
-            let one = there.iter().find(|one| nested::tag(one) == nested::tag(record));
+            self.order.is_hidden = outer.is_hidden || !is_last;
+            self.order.is_rewritten |=
+                is_last && current.last().and_then(nested::tag) != nested::tag(record);
+            let one = current.iter().find(|one| nested::tag(one) == nested::tag(record));
             self.plan(record, path, one.filter(|one| !is_replaced || stays(one)))?;
+
+            // If this type has written anything with a timestamp, the next type must be written
+            // after it, even if it is there already.
             for ImportStep { innermost, stage, .. } in &self.steps[start..] {
                 if innermost.value().is_some() || matches!(innermost, Operation::Enable) {
-                    self.turn.stage = self.turn.stage.max(stage + 1);
-                    self.turn.is_rewritten = true;
+                    self.order.stage = self.order.stage.max(stage + 1);
+                    self.order.is_rewritten = true;
                 }
             }
         }
-        self.turn = outer;
+        self.order = outer;
         Ok(())
     }
 
@@ -272,9 +280,9 @@ impl<'a> Planner<'a> {
         &mut self,
         records: &'a [View],
         path: &Rc<[&'a str]>,
-        there: &[View],
+        current: &[View],
     ) -> Result<(), String> {
-        if let ([record], [View::Register { values }]) = (records, there)
+        if let ([record], [View::Register { values }]) = (records, current)
             && let [value] = &values[..]
             && let Some(base) = as_base_of(value, record)
             // A counter or set that is restored must not end when its base expires.
@@ -282,10 +290,10 @@ impl<'a> Planner<'a> {
         {
             return self.plan(record, path, Some(&base));
         }
-        if self.counters == Counters::Set && check_types(records, there).is_err() {
+        if self.counters == Counters::Set && check_types(records, current).is_err() {
             return self.retype(records, path);
         }
-        self.place(records, path, there)
+        self.place(records, path, current)
     }
 
     /// Plans a field that now has another type. A value in a patch replaces that type; other
@@ -295,9 +303,9 @@ impl<'a> Planner<'a> {
             && let Some((field, above)) = path.split_last()
         {
             self.operate(&Rc::from(above), Operation::MapRemove { field: (*field).to_owned() });
-            self.turn.stage += 1;
+            self.order.stage += 1;
             self.place(records, path, &[])?;
-            self.turn.stage -= 1;
+            self.order.stage -= 1;
             return Ok(());
         }
 
@@ -329,7 +337,7 @@ impl<'a> Planner<'a> {
     ) -> Result<(), String> {
         match (record, one) {
             (View::Register { values }, one) => self.register(values, path, one)?,
-            (View::Flag(true), Some(View::Flag(true))) if !self.turn.is_rewritten => {}
+            (View::Flag(true), Some(View::Flag(true))) if !self.order.is_rewritten => {}
             (View::Flag(false), None) => {}
             (View::Flag(true), _) => self.operate(path, Operation::Enable),
             (View::Flag(false), _) => self.operate(path, Operation::Disable),
@@ -344,9 +352,9 @@ impl<'a> Planner<'a> {
             (View::Map(fields), one) => {
                 for (field, views) in fields {
                     let path = path.iter().copied().chain([field.as_str()]).collect();
-                    let there =
+                    let current =
                         if let Some(View::Map(known)) = one { known.get(field) } else { None };
-                    self.field(views, &path, there.map_or(&[], Vec::as_slice))?;
+                    self.field(views, &path, current.map_or(&[], Vec::as_slice))?;
                 }
             }
             (View::Absent | View::Conflict(_), _) => {}
@@ -358,11 +366,11 @@ impl<'a> Planner<'a> {
         &mut self,
         values: &[Value],
         path: &Rc<[&'a str]>,
-        there: Option<&View>,
+        current: Option<&View>,
     ) -> Result<(), String> {
-        let shown = if let Some(View::Register { values }) = there { &values[..] } else { &[] };
+        let shown = if let Some(View::Register { values }) = current { &values[..] } else { &[] };
         let is_equal = are_equal(values, shown, path);
-        if is_equal && !self.turn.is_rewritten {
+        if is_equal && !self.order.is_rewritten {
             return Ok(());
         }
         if self.conflict != Conflict::Siblings && values.len() != 1 {
@@ -389,19 +397,20 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    fn counter(&mut self, value: i64, path: &Rc<[&'a str]>, there: Option<&View>) {
-        let known = if let (Counters::Set, Some(View::Counter(known))) = (self.counters, there) {
+    fn counter(&mut self, value: i64, path: &Rc<[&'a str]>, current: Option<&View>) {
+        let known = if let (Counters::Set, Some(View::Counter(known))) = (self.counters, current) {
             *known
         } else {
             0
         };
-        let by = match (value.saturating_sub(known), there) {
+        let by = match (value.saturating_sub(known), current) {
             (0, Some(_)) if self.counters == Counters::Set => [0, 0],
-            // A counter that exists with value 0 differs from an absent one, and adding 0 would not
-            // create it. An existing counter may hold only the first of the two, so the ledger
-            // decides which are still due.
+            // A counter with the value 0 differs from an absent one, and adding 0 would not create
+            // it. So this adds 1 and then -1. An existing counter may hold only the first of the
+            // two, so the ledger decides which are still due.
             (0, _) => [1, -1],
-            // A retry after that first operation must give the second its own number.
+            // A retry after that first addition must give the second one the same `count_index` as
+            // before.
             (-1, _) if value == 0 => [0, -1],
             (by, _) => [by, 0],
         };
@@ -419,7 +428,7 @@ impl<'a> Planner<'a> {
     }
 
     fn step(&self, path: &Rc<[&'a str]>, operation: Operation) -> ImportStep<'a> {
-        let TypeTurn { stage, is_hidden, .. } = self.turn;
+        let TypeOrder { stage, is_hidden, .. } = self.order;
         ImportStep { stage, is_hidden, ..ImportStep::new(Rc::clone(path), operation) }
     }
 }
@@ -451,10 +460,10 @@ fn are_equal(some: &[Value], others: &[Value], path: &[&str]) -> bool {
 }
 
 /// Checks that the current content has no type that the record lacks.
-fn check_types(records: &[View], there: &[View]) -> Result<(), String> {
+fn check_types(records: &[View], current: &[View]) -> Result<(), String> {
     let Some(wanted) = records.first().and_then(nested::tag) else { return Ok(()) };
-    match there {
-        _ if there
+    match current {
+        _ if current
             .iter()
             .all(|one| records.iter().any(|record| nested::tag(record) == nested::tag(one))) =>
         {
@@ -500,13 +509,13 @@ mod tests {
     }
 
     /// Returns the operations, each with its index if it counts.
-    fn planned(record: &View, there: &View, counters: Counters) -> Vec<(Option<u32>, Operation)> {
-        let steps = steps(record, there, Conflict::Siblings, counters).unwrap();
+    fn planned(record: &View, current: &View, counters: Counters) -> Vec<(Option<u32>, Operation)> {
+        let steps = steps(record, current, Conflict::Siblings, counters).unwrap();
         steps.iter().map(|step| (step.count_index, step.operation())).collect()
     }
 
-    fn siblings(record: &View, there: &View) -> Vec<(Option<u32>, Operation)> {
-        planned(record, there, Counters::Add)
+    fn siblings(record: &View, current: &View) -> Vec<(Option<u32>, Operation)> {
+        planned(record, current, Counters::Add)
     }
 
     #[test]
@@ -514,9 +523,9 @@ mod tests {
         let values = vec![Value { expires_at: Some(WallTime(7)), ..Value::json("1") }];
         let map = View::Map([("a".into(), vec![View::Register { values }])].into());
         let empty = View::Map(SortedMap::new());
-        let marker = |record: &View, there: &View, conflict| {
+        let marker = |record: &View, current: &View, conflict| {
             let first =
-                steps(record, there, conflict, Counters::Add).unwrap().remove(0).operation();
+                steps(record, current, conflict, Counters::Add).unwrap().remove(0).operation();
             matches!(&first, Operation::Patch(patch) if patch.is_whole())
                 .then(|| first.value().unwrap().expires_at)
         };
@@ -566,8 +575,8 @@ mod tests {
         let map = |b| {
             View::Map([("a".to_owned(), vec![register(&["1"])]), ("b".to_owned(), vec![b])].into())
         };
-        let count = |values: ValuesAs, record: &View, there: &View, conflict| {
-            values.steps(record, there, conflict, Counters::Add).unwrap().len()
+        let count = |values: ValuesAs, record: &View, current: &View, conflict| {
+            values.steps(record, current, conflict, Counters::Add).unwrap().len()
         };
         let plain = map(register(&["2"]));
         for conflict in [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins] {
@@ -613,7 +622,7 @@ mod tests {
     fn a_field_is_restored_after_it_has_changed_between_a_base_and_a_counter_or_set() {
         let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
         let restored =
-            |record: View, there: View| planned(&map(record), &map(there), Counters::Set);
+            |record: View, current: View| planned(&map(record), &map(current), Counters::Set);
         let path: Path = vec!["f".into()];
 
         let addition = nested::wrap(&path, Operation::CounterAdd { by: -2 });
@@ -638,7 +647,7 @@ mod tests {
 
     #[test]
     fn setting_a_counter_adds_the_difference() {
-        let set = |value, there| planned(&View::Counter(value), &there, Counters::Set);
+        let set = |value, current| planned(&View::Counter(value), &current, Counters::Set);
         let count = |number, by| (Some(number), Operation::CounterAdd { by });
         assert_eq!(set(5, View::Counter(7)), [count(0, -2)]);
         assert_eq!(set(7, View::Counter(7)), []);
@@ -669,8 +678,8 @@ mod tests {
 
     #[test]
     fn a_record_of_another_type_is_refused_with_its_error_code() {
-        let refused = |record: &View, there: &View| {
-            steps(record, there, Conflict::Siblings, Counters::Add).unwrap_err()
+        let refused = |record: &View, current: &View| {
+            steps(record, current, Conflict::Siblings, Counters::Add).unwrap_err()
         };
         assert!(refused(&View::Counter(1), &View::Flag(true)).contains("[wrong_type]"));
         let several = View::Conflict(vec![View::Flag(true), View::Counter(1)]);
@@ -680,9 +689,10 @@ mod tests {
     #[test]
     fn the_types_of_a_field_are_written_in_stages_and_the_shown_one_last() {
         let map = |views: Vec<View>| View::Map([("f".to_owned(), views)].into());
-        let stages = |record: &View, there: &View| -> Vec<(u32, bool)> {
-            let steps =
-                ValuesAs::Replacements.steps(record, there, Conflict::Lww, Counters::Set).unwrap();
+        let stages = |record: &View, current: &View| -> Vec<(u32, bool)> {
+            let steps = ValuesAs::Replacements
+                .steps(record, current, Conflict::Lww, Counters::Set)
+                .unwrap();
             steps.iter().map(|step| (step.stage, step.is_hidden)).collect()
         };
         let value = || register(&["true"]);
@@ -708,8 +718,8 @@ mod tests {
         let map = |sum, json| {
             View::Map([("f".to_owned(), vec![View::Counter(sum), register(&[json])])].into())
         };
-        let additions = |there: View, counters| -> Vec<Option<i64>> {
-            planned(&map(3, "true"), &there, counters)
+        let additions = |current: View, counters| -> Vec<Option<i64>> {
+            planned(&map(3, "true"), &current, counters)
                 .iter()
                 .map(|(_, operation)| operation.counter_by())
                 .collect()

@@ -8,43 +8,46 @@ use super::chunk::LineEffect;
 use crate::terminal::failure::Failure;
 
 /// The result of one attempt at a line.
-pub(super) enum Tried {
+pub(super) enum LineAttempt {
     Done(LineEffect),
     /// The line itself is wrong; retrying would not help.
     Bad(String),
     /// A later attempt may succeed.
     Again(Error),
     /// The key would exceed a limit that concurrent writes can exceed together.
-    Beyond(String),
+    OverLimit(String),
 }
 
-impl Tried {
+impl LineAttempt {
     /// Creates the result for an error that concerns only its line.
     pub(super) fn refused(error: &Error, reason: String) -> Self {
-        let is_beyond = matches!(error, Error::Request(RequestError::Limit { limit, .. }) if limit == "siblings" || limit == "object");
-        if is_beyond { Self::Beyond(reason) } else { Self::Bad(reason) }
+        let is_over_limit = matches!(
+            error,
+            Error::Request(RequestError::Limit { limit, .. }) if limit == "siblings" || limit == "object"
+        );
+        if is_over_limit { Self::OverLimit(reason) } else { Self::Bad(reason) }
     }
 
     pub(super) const fn is_refused(&self) -> bool {
-        matches!(self, Self::Bad(_) | Self::Beyond(_))
+        matches!(self, Self::Bad(_) | Self::OverLimit(_))
     }
 }
 
 /// Records an error for a line. Errors of the line itself are final, temporary ones are retried,
 /// and any other ends the import.
 pub(super) fn note_error(
-    tried: &mut Option<Tried>,
+    tried: &mut Option<LineAttempt>,
     error: Option<Error>,
     is_restore: bool,
 ) -> Result<(), Failure> {
     let Some(error) = error else { return Ok(()) };
-    if is_the_lines(&error, is_restore) {
-        if !matches!(tried, Some(Tried::Bad(_))) {
-            *tried = Some(Tried::refused(&error, coded(&error)));
+    if concerns_only_line(&error, is_restore) {
+        if !matches!(tried, Some(LineAttempt::Bad(_))) {
+            *tried = Some(LineAttempt::refused(&error, with_code(&error)));
         }
-    } else if may_pass(&error) {
-        if !tried.as_ref().is_some_and(Tried::is_refused) {
-            *tried = Some(Tried::Again(error));
+    } else if is_transient(&error) {
+        if !tried.as_ref().is_some_and(LineAttempt::is_refused) {
+            *tried = Some(LineAttempt::Again(error));
         }
     } else {
         return Err(error.into());
@@ -52,18 +55,18 @@ pub(super) fn note_error(
     Ok(())
 }
 
-pub(super) fn coded(error: &Error) -> String {
+pub(super) fn with_code(error: &Error) -> String {
     format!("error[{}]: {error}", error.code())
 }
 
-/// Returns whether `coded` has made this reason from a lack of rights.
+/// Returns whether `with_code` has made this reason from a lack of rights.
 pub(super) fn is_forbidden(reason: &str) -> bool {
     reason.starts_with("error[forbidden]")
 }
 
 /// Whether the error concerns only this line. It must not end the import: the writer of one key
 /// could then stop every restore.
-pub(super) fn is_the_lines(error: &Error, is_restore: bool) -> bool {
+pub(super) fn concerns_only_line(error: &Error, is_restore: bool) -> bool {
     if let Error::Request(RequestError::QuotaExceeded {
         quota: Quota::StoredBytes, scope, ..
     }) = error
@@ -87,7 +90,7 @@ pub(super) fn is_the_lines(error: &Error, is_restore: bool) -> bool {
 }
 
 /// Whether a later attempt may succeed.
-pub(crate) fn may_pass(error: &Error) -> bool {
+pub(crate) fn is_transient(error: &Error) -> bool {
     error.retry_after().is_some()
         || ["unavailable", "hints_full", "not_serving", "timeout", "connect", "unknown", "stale"]
             .contains(&error.code())
@@ -112,7 +115,7 @@ mod tests {
                 note_error(&mut tried, Some(Error::Request(error)), is_restore).is_ok(),
                 goes_on
             );
-            assert_eq!(matches!(tried, Some(Tried::Bad(_))), goes_on);
+            assert_eq!(matches!(tried, Some(LineAttempt::Bad(_))), goes_on);
         }
     }
 }

@@ -132,6 +132,7 @@ const LITERAL: &str = "text in braces";
 const EFFECT: &str = "writing such a record replaces values, and adds to counters and sets";
 /// The hashes of so many keys take about 100 MiB.
 const KEYS_COUNT_MAX: usize = 4_000_000;
-/// Guess: more than a table has. JSON objects can have new members without end.
+/// Most columns whose types are tracked, because JSON objects can have new members without end.
+/// Guess: more than a table has. Further columns get no note; a higher limit costs memory.
 const COLUMNS_COUNT_MAX: usize = 1_000;
 const NAME_CHARS: usize = 60;

@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::terminal::output::note;
 use crate::terminal::signals::is_ignored;
 
-/// The way to all processes of a command.
+/// A running command, with all processes that it has started.
 pub(crate) struct ProcessFamily {
     command: Child,
     /// The command's own process group, if it has one.
@@ -97,7 +97,7 @@ impl ProcessFamily {
         while !is_stopping && self.has_process(|process| process.session == session) {
             tokio::select! {
                 received = signals.next() => is_stopping = self.forward(received),
-                _ = timeout(LOOK_AT_JOBS_EVERY, self.exits.recv()) => {}
+                _ = timeout(POLL_JOBS_EVERY, self.exits.recv()) => {}
             }
         }
         while is_stopping && !self.stop(CLEAN_UP_WITHIN).await {
@@ -122,7 +122,7 @@ impl ProcessFamily {
             if !runs || Instant::now() >= kill_at + KILL_WITHIN {
                 return !runs;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_EVERY).await;
         }
     }
 
@@ -248,6 +248,7 @@ fn descendants(excluded: &[Pid]) -> Vec<ProcessEntry> {
     let mut others: Vec<_> =
         ids.filter(|id| !excluded.contains(id)).filter_map(ProcessEntry::read).collect();
 
+    // A breadth-first search, with `found` as its queue.
     let mut found = Vec::new();
     let mut parent = Some(getpid());
     let mut at = 0;
@@ -264,6 +265,6 @@ const CLEAN_UP_WITHIN: Duration = Duration::from_secs(30);
 /// Time after which a process that survives SIGKILL is reported: it belongs to another user, or
 /// hangs in the kernel.
 const KILL_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_EVERY: Duration = Duration::from_millis(20);
 /// No signal tells that a job has become a daemon.
-const LOOK_AT_JOBS_EVERY: Duration = Duration::from_millis(500);
+const POLL_JOBS_EVERY: Duration = Duration::from_millis(500);

@@ -66,8 +66,14 @@ impl Provider {
         let subject = subject(&ticket.name)?;
         let now = wall_time().0 / 1_000;
         let mut identity = json!({
-            "iss": self.url(&ticket.issuer), "sub": subject, "aud": ticket.client, "iat": now, "exp": now + lifetime_s,
-            "name": ticket.name.trim(), "email": format!("{subject}@example.com"), "email_verified": true,
+            "iss": self.url(&ticket.issuer),
+            "sub": subject,
+            "aud": ticket.client,
+            "iat": now,
+            "exp": now + lifetime_s,
+            "name": ticket.name.trim(),
+            "email": format!("{subject}@example.com"),
+            "email_verified": true,
         });
 
         let mut access = identity.clone();
@@ -79,8 +85,11 @@ impl Provider {
         }
         let refresh = json!(Ticket { nonce: None, challenge: None, ..ticket });
         Ok(json!({
-            "token_type": "Bearer", "expires_in": lifetime_s,
-            "access_token": self.sign(&access), "id_token": self.sign(&identity), "refresh_token": self.sign(&refresh),
+            "token_type": "Bearer",
+            "expires_in": lifetime_s,
+            "access_token": self.sign(&access),
+            "id_token": self.sign(&identity),
+            "refresh_token": self.sign(&refresh),
         }))
     }
 

@@ -1,8 +1,11 @@
-//! The schedule at the end of a backup: passes until none is needed, and pauses of transactions if
-//! they do not catch up.
+//! The schedule at the end of a backup, which makes sure that no transaction is saved in part.
 //!
-//! Shape: a *pass* saves the stale partitions, and checks again. Source:
-//! docs/design/transactions.md#backups.
+//! Partitions are read at different times, so a transaction can fall between two reads. A partition
+//! is *stale* if a transaction may have written to it since it was saved. A *pass* saves the stale
+//! partitions, and checks again. If the passes do not catch up with the writers, new transactions
+//! are paused for a moment.
+//!
+//! Source: docs/design/transactions.md#backups.
 //! Invariant: success needs a check that began after the last read, and found no stale partition.
 
 use std::time::Duration;
@@ -53,8 +56,8 @@ async fn catch_up(backup: &mut impl PassSteps, jobs_min: usize) -> Result<Option
         let took = began.elapsed();
         is_shrinking = took >= SHORT_PASS && took < previous / 10 * 9;
 
-        // The next pass has the changes of this time. If they are few, its own time is that of its
-        // round trips.
+        // The next pass must save the changes that were made during this one. After a short pass
+        // they are few, so more partitions fit into memory at once, and their round trips overlap.
         let fitting = (HELD_CHANGES_S / took.as_secs().max(1)).min(PARTITIONS_COUNT.into());
         jobs = jobs_min.max(usize::try_from(fitting).unwrap_or(0));
         previous = took;
@@ -94,7 +97,8 @@ const PAUSES_MAX: usize = 3;
 /// A pause has time for several such passes.
 const SHORT_PASS: Duration = Duration::from_millis(500);
 /// Seconds of one partition's changes that all jobs together keep in memory. Guess: a minute for
-/// each of 32.
+/// each of 32. More needs more memory; with less, fewer partitions are saved at once, and passes
+/// shrink more slowly.
 const HELD_CHANGES_S: u64 = 32 * 60;
 
 #[cfg(test)]

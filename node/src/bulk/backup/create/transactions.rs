@@ -11,8 +11,8 @@ use shoal_protocol::id::PARTITIONS_COUNT;
 
 use super::passes::{self, PassSteps};
 use super::{RunningBackup, read_settings};
-use crate::bulk::backup::manifest::Saved;
-use crate::bulk::backup::partition::insist;
+use crate::bulk::backup::manifest::SavedKeyspace;
+use crate::bulk::backup::partition::with_retries;
 use crate::terminal::failure::{BACKUP, Failure};
 use crate::terminal::output::note;
 
@@ -90,7 +90,7 @@ impl PassSteps for FinalPasses<'_, '_> {
             PauseCommand::Pause => {
                 // Otherwise an upload could take the time of the pause.
                 self.backup.writer.lock().await.store_parts().await?;
-                insist(async || client.pause_transactions(names.clone(), command).await).await
+                with_retries(async || client.pause_transactions(names.clone(), command).await).await
             }
             PauseCommand::Resume => Ok(client.pause_transactions(names, command).await?),
         }
@@ -102,7 +102,7 @@ impl FinalPasses<'_, '_> {
     /// other part of their transactions.
     async fn add_new_keyspaces(&mut self) -> Result<(), Failure> {
         let client = self.backup.client;
-        for info in insist(async || client.list_keyspaces().await).await? {
+        for info in with_retries(async || client.list_keyspaces().await).await? {
             if info.spec.kind.has_votes()
                 && self.keyspaces.iter().all(|known| known.info.id != info.id)
             {
@@ -113,7 +113,7 @@ impl FinalPasses<'_, '_> {
                 // This makes the client forget a dropped keyspace of that name. Otherwise
                 // `in_keyspace` fails.
                 drop(client.show_keyspace(info.name.as_str()).await);
-                let mut saved = Saved::new(&info);
+                let mut saved = SavedKeyspace::new(&info);
                 read_settings(client, std::slice::from_mut(&mut saved)).await?;
                 self.backup.writer.lock().await.add_keyspace(saved);
                 self.keyspaces.push(CheckedKeyspace::new(info));
@@ -142,7 +142,7 @@ async fn stale_partitions(
         let position: BackupPosition =
             backup.writer.lock().await.partition(index).position.parse().unwrap_or_default();
         let reader = keyspace.partition_reader(index, None);
-        insist(async || reader.has_intents(&position).await)
+        with_retries(async || reader.has_intents(&position).await)
             .await
             .map(|is_stale| is_stale.then_some(index))
     });

@@ -109,14 +109,21 @@ struct FilteredClient {
 impl ListingFilter {
     /// Filters a response to `ListObjectsV2`. No key can imitate a tag, because XML escapes `<`.
     fn apply(self, xml: &str) -> String {
-        let before_stray = |entry: &str| {
-            let start = entry.find("<Contents>")?;
-            let key = entry.split_once("<Key>")?.1.split_once("</Key>")?.0;
-            (!is_own(key.splitn(self.segments_count + 1, '/').last()?)).then_some(start)
-        };
-        xml.split_inclusive("</Contents>")
-            .map(|entry| &entry[..before_stray(entry).unwrap_or(entry.len())])
-            .collect()
+        let mut filtered = String::new();
+        for entry in xml.split_inclusive("</Contents>") {
+            let end = self.start_of_foreign(entry).unwrap_or(entry.len());
+            filtered += &entry[..end];
+        }
+        filtered
+    }
+
+    /// Returns where the `<Contents>` element of an entry begins, if its key is no file of the
+    /// repository.
+    fn start_of_foreign(self, entry: &str) -> Option<usize> {
+        let start = entry.find("<Contents>")?;
+        let key = entry.split_once("<Key>")?.1.split_once("</Key>")?.0;
+        let path = key.splitn(self.segments_count + 1, '/').last()?;
+        (!is_own(path)).then_some(start)
     }
 }
 

@@ -16,7 +16,7 @@ use super::{Applier, PAUSE_FIRST, PendingLine};
 use crate::bulk::import::chunk::rounds;
 use crate::bulk::import::ledger::{CountId, Counted};
 use crate::bulk::import::plan::ImportStep;
-use crate::bulk::import::refusal::{Tried, coded, is_the_lines, note_error};
+use crate::bulk::import::refusal::{LineAttempt, concerns_only_line, note_error, with_code};
 use crate::terminal::failure::{CONFIG, Failure};
 
 /// A counter operation of the line at position `at`.
@@ -33,8 +33,9 @@ impl Applier<'_> {
         client: &Client,
         lines: &[PendingLine],
         counts: Vec<CountStep<'_>>,
-        tried: &mut [Option<Tried>],
+        tried: &mut [Option<LineAttempt>],
     ) -> Result<(), Failure> {
+        // Each round binds its new operations, stores them in the ledger, and only then sends them.
         for round in rounds(&counts, |count| count.at) {
             let of_round = round.into_iter().filter(|count| tried[count.at].is_none());
             let mut sending = Vec::new();
@@ -51,7 +52,7 @@ impl Applier<'_> {
                             fresh.push((*id, bound.clone()));
                             sending.push((*at, *id, bound));
                         }
-                        Err(why) => tried[*at] = Some(Tried::Bad(why)),
+                        Err(why) => tried[*at] = Some(LineAttempt::Bad(why)),
                     },
                 }
             }
@@ -70,7 +71,7 @@ impl Applier<'_> {
                     {
                         self.ledger().refused(id)?;
                         self.renew(Some(bound.grant)).await?;
-                        tried[at] = Some(Tried::Again(error));
+                        tried[at] = Some(LineAttempt::Again(error));
                     }
                     Err(Error::Request(
                         RequestError::SessionExpired | RequestError::ForeignSession,
@@ -79,10 +80,10 @@ impl Applier<'_> {
                     }
                     // An earlier attempt may be stored, and later totals of the session include
                     // this addition.
-                    Err(error) if is_the_lines(&error, self.is_restore) => {
-                        tried[at] = Some(Tried::refused(
+                    Err(error) if concerns_only_line(&error, self.is_restore) => {
+                        tried[at] = Some(LineAttempt::refused(
                             &error,
-                            format!("{}; the addition counts at most once", coded(&error)),
+                            format!("{}; the addition counts at most once", with_code(&error)),
                         ))
                     }
                     Err(error) => note_error(&mut tried[at], Some(error), self.is_restore)?,

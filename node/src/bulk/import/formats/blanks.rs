@@ -1,9 +1,10 @@
 //! Decides what the empty cells of a table mean, and its cells `{}`. That depends on the other
 //! rows.
 //!
-//! Shape: a table that writes empty cells in several ways means null by the last of `Blank`, and
-//! the empty text by the others. `{}` is an array in a column whose other braces are arrays. Rows
-//! are read ahead until one decides, and wait in a temporary file.
+//! Shape: an empty cell can be written as `""`, as nothing, or as `\N` (`Blank`). If a table uses
+//! several of these, the last one in that order means null, and the others mean an empty text. `{}`
+//! is an array in a column whose other braces are arrays. Rows are read ahead until one decides,
+//! and wait in a temporary file.
 //! Invariant: the meaning of an empty cell does not depend on the order of the rows.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,8 +83,8 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
         let TableCell(text, blank) = cell;
         let (_, kind) = self.shape.columns[at];
         if kind == Some(ColumnType::Json) && text.trim() == "{}" {
-            let is_array =
-                self.finds(|rows| rows.has_arrays.contains_key(&at))? && self.has_arrays[&at];
+            let is_array = self.read_ahead_until(|rows| rows.has_arrays.contains_key(&at))?
+                && self.has_arrays[&at];
             return Ok(RowCell::Json(if is_array { "[]" } else { "{}" }));
         }
         if !text.is_empty() || kind.is_some_and(|kind| kind != ColumnType::Text) {
@@ -94,20 +95,21 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
             (Some(null), blank) => blank < null,
             (None, Blank::Escaped) => false,
             (None, Blank::Quoted) => {
-                kind.is_some() || self.finds(|rows| rows.blanks.last() > Some(&Blank::Quoted))?
+                kind.is_some()
+                    || self.read_ahead_until(|rows| rows.blanks.last() > Some(&Blank::Quoted))?
             }
             (None, Blank::Unquoted) => {
                 (self.shape.has_escapes
-                    && self.finds(|rows| rows.blanks.contains(&Blank::Escaped))?)
+                    && self.read_ahead_until(|rows| rows.blanks.contains(&Blank::Escaped))?)
                     || (kind.is_some()
-                        && !self.finds(|rows| rows.blanks.contains(&Blank::Quoted))?)
+                        && !self.read_ahead_until(|rows| rows.blanks.contains(&Blank::Quoted))?)
             }
         };
         Ok(RowCell::Json(if is_text { "\"\"" } else { "null" }))
     }
 
     /// Reads ahead until the rows have shown something. Returns false if they end first.
-    fn finds(&mut self, is_found: impl Fn(&Self) -> bool) -> io::Result<bool> {
+    fn read_ahead_until(&mut self, is_found: impl Fn(&Self) -> bool) -> io::Result<bool> {
         while !is_found(self) {
             let Some(row) = self.read()? else { return Ok(false) };
             self.ahead.push(&row).map_err(|error| {
@@ -164,5 +166,6 @@ impl RowQueue {
 }
 
 const REMEDY: &str = "set TMPDIR, or say with --null what empty cells mean";
-/// Guess: most tables decide within so many bytes, or end. They then need no file.
+/// Most memory for rows that are read ahead. Guess: most tables decide within so many bytes, or
+/// end. With less, more tables need a temporary file.
 const MEMORY_BYTES_MAX: usize = 32 << 20;

@@ -11,7 +11,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use shoal_server::json::minify::compact;
-use shoal_server::json::record::said;
+use shoal_server::json::record::message_of;
 
 use super::literals;
 use crate::terminal::output::excerpt;
@@ -60,7 +60,8 @@ impl Columns {
 
     /// Returns the record for a JSON object.
     pub(super) fn record_of_object(&self, text: &str) -> Result<String, String> {
-        let text = compact(text).map_err(|error| format!("this is not JSON: {}", said(&error)))?;
+        let text =
+            compact(text).map_err(|error| format!("this is not JSON: {}", message_of(&error)))?;
         let ObjectMembers(members) =
             serde_json::from_str(&text).map_err(|_| "expected a JSON object".to_owned())?;
         let cells: Vec<_> = members

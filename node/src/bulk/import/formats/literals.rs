@@ -112,5 +112,6 @@ fn take(rest: &mut &str, token: char) -> bool {
     rest.strip_prefix(token).map(|after| *rest = after).is_some()
 }
 
-/// Guess: more levels than a schema has.
+/// Deepest nesting of a literal. Guess: more levels than a schema has. Deeper ones are refused; a
+/// higher limit needs more stack.
 const DEPTH_MAX: usize = 32;

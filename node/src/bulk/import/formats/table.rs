@@ -3,8 +3,8 @@
 //!
 //! Shape: a column without a name is called by its number, and left out where it is empty. Empty
 //! rows are skipped.
-//! Invariant: text after a closing quote is an error of the read. Otherwise one stray quote would
-//! swallow the following rows.
+//! Invariant: text after a closing quote is an error of the read. Otherwise one unmatched quote
+//! would swallow the following rows.
 
 use std::io::{self, BufRead, Read};
 
@@ -71,6 +71,8 @@ pub(super) fn records(
         Some(Quote::Single) => Some(b'\''),
         Some(Quote::None) => None,
     };
+
+    // Only text outside of quotes can show the delimiter.
     let unquoted: String = first.split(|c| quote.map(char::from) == Some(c)).step_by(2).collect();
     if unquoted.trim().contains('\r') {
         return Err(invalid(
@@ -82,13 +84,13 @@ pub(super) fn records(
         None if options.format == Some(InputFormat::Tsv) => "\t".to_owned(),
         None => guess_delimiter(&unquoted, has_header)?.into(),
     };
-    let doubts_quotes =
+    let are_quotes_ambiguous =
         table.quote.is_none() && table.escape == Some(Escape::Backslash) && delimiter == "\t";
     let mut reader = TableReader {
         text,
         delimiter,
         quote,
-        doubts_quotes,
+        are_quotes_ambiguous,
         escape: table.escape,
         line: 0,
         row: Vec::new(),
@@ -103,6 +105,8 @@ pub(super) fn records(
         [] => (1..=cells.len()).map(|number| number.to_string()).collect(),
         names => names.iter().map(|name| name.trim().to_owned()).collect(),
     };
+
+    // The first row is data, unless it is the header.
     let first = (table.no_header || given != header).then_some((line, Ok(cells)));
     let name = |(name, number): (&String, usize)| {
         if name.is_empty() { number.to_string() } else { name.clone() }
@@ -206,7 +210,7 @@ struct TableReader<R> {
     quote: Option<u8>,
     /// Whether the table looks like a dump of MySQL or PostgreSQL, in which a quote is an ordinary
     /// character.
-    doubts_quotes: bool,
+    are_quotes_ambiguous: bool,
     escape: Option<Escape>,
     /// The number of the last line that was read.
     line: u64,
@@ -288,7 +292,7 @@ impl<R: BufRead> TableReader<R> {
             return Ok((Vec::new(), Blank::Escaped));
         }
         let quote = self.quote.filter(|quote| self.row[self.at] == *quote);
-        if quote.is_some() && self.doubts_quotes {
+        if quote.is_some() && self.are_quotes_ambiguous {
             return Err(invalid(
                 "the cell begins with a quote; choose --quote none or --quote double",
             ));

@@ -14,15 +14,15 @@ use shoal_protocol::object::{Operation, Path, View};
 use super::{ImportStep, as_base_of, is_base, values_in};
 use crate::bulk::import::merged::types_of;
 
-/// Changes `steps` so that the values in `there` stay, and are not added again. `has_edits` gets
+/// Changes `steps` so that the values in `current` stay, and are not added again. `has_edits` gets
 /// the path of a field.
 ///
 /// # Errors
 /// A number would become the base of a counter that shows by itself, or an array that of such a
 /// set.
-pub(in crate::bulk::import) fn beside<'a>(
+pub(in crate::bulk::import) fn keep_present_values<'a>(
     steps: Vec<ImportStep<'a>>,
-    there: &View,
+    current: &View,
     has_edits: impl Fn(&[String]) -> bool,
 ) -> Result<Vec<ImportStep<'a>>, String> {
     let mut all = Vec::new();
@@ -34,7 +34,7 @@ pub(in crate::bulk::import) fn beside<'a>(
             all.push(step);
             continue;
         };
-        let views = views_at(there, &step.path).unwrap_or_default();
+        let views = views_at(current, &step.path).unwrap_or_default();
         let present = values_in(views).unwrap_or_default();
         if present.contains(value) {
             continue;
@@ -92,8 +92,8 @@ pub(in crate::bulk::import) fn beside<'a>(
     Ok(all)
 }
 
-fn views_at<'a>(there: &'a View, path: &[&str]) -> Option<&'a [View]> {
-    path.iter().try_fold(types_of(there), |views, field| {
+fn views_at<'a>(current: &'a View, path: &[&str]) -> Option<&'a [View]> {
+    path.iter().try_fold(types_of(current), |views, field| {
         let found = views
             .iter()
             .find_map(|view| if let View::Map(fields) = view { fields.get(*field) } else { None });
