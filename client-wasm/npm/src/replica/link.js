@@ -1,163 +1,178 @@
-// The connection to a node: finds the nodes of a cluster, connects to one, and carries bytes.
+// A link: one open connection to a node, which carries bytes. `connection.js` decides when to open
+// and close links, and the engine gives the bytes their meaning.
 //
-// Shape: `/shoal.json` names the nodes. Two are dialled at once, and the faster one stays.
-// WebTransport is tried first if the browser has it, then a WebSocket. The owner of a link gets
-// `onreceived` for each piece of data, and `onclosed` once. Source: docs/formats/web.md
+// Opening a link takes two steps:
+// 1. `discover` fetches `/shoal.json` from any node. It describes the cluster: all nodes with their
+//    addresses, and the hashes of their certificates.
+// 2. `dial` connects to two of these nodes at once, and keeps the faster one. So one dead node
+//    costs no time. For each node it tries WebTransport if the browser has it, and then a
+//    WebSocket.
+//
+// Source: docs/formats/web.md
 
 import { ShoalError, within } from '../errors.js';
 import { unhex } from '../values/views.js';
 
+// Short, because a network that blocks UDP gives no error, and the WebSocket waits this long.
 const WEBTRANSPORT_MS = 1500;
-const OPEN_MS = 4000;
+const WEBSOCKET_MS = 4000;
 const DISCOVER_MS = 3000;
 const SILENT = 'the node does not respond';
 // Largest message that a node accepts.
 const PIECE_BYTES_MAX = 65_536;
 
-// Returns the cluster's description of itself, from the first of these nodes that responds.
-// `wanted` is the cluster's id: responses of other clusters are refused, and `onOther` is called if
-// there are no others.
-export async function discover(urls, wanted, onOther) {
-  const describe = async (url) => {
-    const response = await fetch(new URL('/shoal.json', url), {
-      signal: AbortSignal.timeout(DISCOVER_MS),
-    });
-    if (response.status === 403) throw new ShoalError('config', (await response.json()).detail);
-    if (!response.ok) throw new Error(`${url} responds with ${response.status}`);
-    const found = await response.json();
-    if (wanted && found.cluster !== wanted)
-      throw new ShoalError('offline', `another cluster responds at ${url}: reload to use that one`);
-    return found;
-  };
-  try {
-    return await Promise.any(urls.map(describe));
-  } catch ({ errors }) {
-    const other = errors.find(({ code }) => code === 'offline');
-    if (other) await onOther?.();
-    const refusal = errors.find(({ code }) => code === 'config');
-    // Only the developer can repair this, and the page may not show its status yet.
-    if (refusal) console.error(refusal);
-    throw other ?? refusal ?? new ShoalError('offline', 'no node responds');
+const ignore = () => {};
+
+// An open connection. Its owner sets `onreceived`, which gets each piece of data, and `onclosed`,
+// which is called once. `waiting()` returns the number of bytes that have not left the page.
+export class Link {
+  onreceived = ignore;
+  onclosed = ignore;
+  #queue = [];
+  #isOpen = true;
+  #send;
+  #close;
+
+  // `send`, `close` and `waiting` are the functions of the WebTransport session or the WebSocket.
+  constructor(node, transport, send, close, waiting = () => 0) {
+    Object.assign(this, { node, transport, waiting });
+    this.#send = send;
+    this.#close = close;
+  }
+
+  // Queues data until the running code has ended, so that a burst of requests leaves as one
+  // message.
+  send(bytes) {
+    this.#queue.push(bytes);
+    if (this.#queue.length === 1) queueMicrotask(() => this.flush());
+  }
+
+  // Sends the queued data now.
+  flush() {
+    const queue = this.#queue;
+    this.#queue = [];
+    if (!this.#isOpen || queue.length === 0) return;
+
+    // The node reads a stream of bytes, so a message may end in the middle of a frame.
+    const whole = concatenate(queue);
+    for (let at = 0; at < whole.length; at += PIECE_BYTES_MAX) {
+      this.#send(whole.subarray(at, at + PIECE_BYTES_MAX));
+    }
+  }
+
+  // Closes the connection. After that, neither `onreceived` nor `onclosed` is called.
+  close() {
+    this.flush();
+    this.#isOpen = false;
+    this.#close();
+  }
+
+  // The transport calls these two.
+
+  received(bytes) {
+    if (this.#isOpen) this.onreceived(bytes);
+  }
+
+  ended() {
+    if (!this.#isOpen) return;
+    this.#isOpen = false;
+    this.onclosed();
   }
 }
 
-// Returns true if `urls` lead to the cluster that was at `known`, and false if no node responds.
-// Otherwise fails with `config`. `id` is that cluster's, if it was ever reached.
-export async function isSameCluster(urls, known, id) {
-  const idAt = (urls) =>
-    discover(urls).then(
-      ({ cluster }) => cluster,
-      () => {},
-    );
-  const asked = idAt(urls);
-  const former = idAt(known);
-  const found = await asked;
-  const wanted = (found && id) ?? (await former);
-  if (wanted && found !== wanted)
-    throw new ShoalError(
-      'config',
-      `the cluster of the stored data does not respond at ${urls}: open each cluster with another \`name\``,
-    );
-  return !!found;
+// Returns the cluster's description of itself, from the first of these nodes that responds.
+// `wanted` is the cluster's id, if it is known. If only nodes of another cluster respond, `onOther`
+// is called before this fails.
+export async function discover(urls, wanted, onOther) {
+  try {
+    return await Promise.any(urls.map((url) => describe(url, wanted)));
+  } catch ({ errors }) {
+    // All have failed. Report the error that says most; see `describe` for the codes.
+    const otherCluster = errors.find(({ code }) => code === 'offline');
+    if (otherCluster) await onOther?.();
+    const refusal = errors.find(({ code }) => code === 'config');
+    // Only the developer can repair this, and the page may not show its status yet.
+    if (refusal) console.error(refusal);
+    throw otherCluster ?? refusal ?? new ShoalError('offline', 'no node responds');
+  }
 }
 
-// Returns the addresses of a cluster's nodes.
+// Fetches the description from one node. Fails with `config` if the node refuses this page, and
+// with `offline` if it belongs to another cluster. Other errors have neither code.
+async function describe(url, wanted) {
+  const response = await fetch(new URL('/shoal.json', url), {
+    signal: AbortSignal.timeout(DISCOVER_MS),
+  });
+  if (response.status === 403) throw new ShoalError('config', (await response.json()).detail);
+  if (!response.ok) throw new Error(`${url} responds with ${response.status}`);
+
+  const found = await response.json();
+  if (wanted && found.cluster !== wanted) {
+    throw new ShoalError('offline', `another cluster responds at ${url}: reload to use that one`);
+  }
+  return found;
+}
+
+// Returns the HTTP addresses of a cluster's nodes.
 export const addresses = (cluster) =>
   cluster.nodes.flatMap(({ websocket }) => websocket.map((url) => url.replace(/^ws/, 'http')));
 
-// Opens a link to one of the cluster's nodes; to `avoided` only if no other can be reached. `by`
-// has the transport and the class for WebSockets.
-export async function dial(cluster, by, avoided) {
-  // Equal nodes are tried in random order, so that pages spread over them.
-  const rank = (node) => (node.alive ? 0 : 1) + Math.random();
-  const nodes = cluster.nodes
-    .map((node) => [rank(node), node])
-    .sort(([a], [b]) => a - b)
-    .map(([, node]) => node);
-  // The avoided node comes after those that are said to be down, because it says so of all others
-  // if it is cut off.
-  const others = nodes.filter(({ name }) => name !== avoided);
-  const last = nodes.filter(({ name }) => name === avoided);
+// Opens a link to one of the cluster's nodes. `avoided` names the node that has just failed, if
+// any. `options` has the `transport` to use, and the class `webSocket`.
+export async function dial(cluster, options, avoided) {
+  // Try the node that has just failed last, even after those that are said to be down. If it is cut
+  // off, it reports all others as down.
+  const nodes = aliveFirst(cluster.nodes);
+  const preferred = nodes.filter(({ name }) => name !== avoided);
+  const lastResort = nodes.filter(({ name }) => name === avoided);
+
   let problem = new ShoalError('offline', 'the cluster names no node');
-  while (others.length + last.length > 0) {
-    const dialled = (others.length > 0 ? others : last)
-      .splice(0, 2)
-      .map((node) => reach(node, cluster.certificate_hashes, by));
-    try {
-      const first = await Promise.any(dialled);
-      for (const other of dialled)
-        other.then(
-          (link) => link !== first && link.close(),
-          () => {},
-        );
-      return first;
-    } catch ({ errors }) {
-      [problem] = errors;
+  for (const candidates of [preferred, lastResort]) {
+    while (candidates.length > 0) {
+      const pair = candidates.splice(0, 2);
+      const attempts = pair.map((node) => dialNode(node, cluster.certificate_hashes, options));
+      try {
+        const first = await Promise.any(attempts);
+        // The slower attempt cannot be cancelled here, so its link is closed when it opens.
+        for (const attempt of attempts) {
+          attempt.then((link) => link !== first && link.close(), ignore);
+        }
+        return first;
+      } catch ({ errors }) {
+        problem = errors[0];
+      }
     }
   }
   throw problem;
 }
 
-async function reach(node, hashes, { transport, webSocket }) {
-  const canTransport =
-    transport !== 'websocket' && globalThis.WebTransport && node.webtransport.length > 0;
-  if (canTransport) {
+// Returns the nodes that are alive, and then the others. Each group is in random order, so that
+// pages spread over the nodes.
+function aliveFirst(nodes) {
+  const ranked = nodes.map((node) => [(node.alive ? 0 : 1) + Math.random(), node]);
+  ranked.sort(([a], [b]) => a - b);
+  return ranked.map(([, node]) => node);
+}
+
+// Opens a link to one node.
+async function dialNode(node, hashes, { transport, webSocket }) {
+  if (transport !== 'websocket' && globalThis.WebTransport && node.webtransport.length > 0) {
     try {
       return await within(WEBTRANSPORT_MS, SILENT, (signal) =>
         overWebTransport(node, hashes, signal),
       );
     } catch (error) {
+      // Go on with a WebSocket, unless the application has asked for WebTransport only.
       if (transport === 'webtransport') throw error;
     }
   }
+
   // A node that is starting has not announced its addresses yet.
   if (!node.websocket[0]) throw new ShoalError('offline', `${node.name} cannot be reached`);
-  if (!webSocket)
+  if (!webSocket) {
     throw new ShoalError('config', 'there is no WebSocket here; give its class as `webSocket`');
-  return within(OPEN_MS, SILENT, (signal) => overWebSocket(node, webSocket, signal));
-}
-
-async function overWebTransport(node, hashes, signal) {
-  const serverCertificateHashes = hashes.map((hash) => ({
-    algorithm: 'sha-256',
-    value: unhex(hash),
-  }));
-  const session = new WebTransport(node.webtransport[0], { serverCertificateHashes });
-  signal.addEventListener('abort', () => session.close());
-  session.closed.catch(() => {});
-  await session.ready;
-  const stream = await session.createBidirectionalStream();
-  const writer = stream.writable.getWriter();
-  let waiting = 0;
-  const send = (bytes) => {
-    waiting += bytes.length;
-    writer.write(bytes).then(
-      () => (waiting -= bytes.length),
-      () => {},
-    );
-  };
-  const link = new Link(
-    node.name,
-    'webtransport',
-    send,
-    () => session.close(),
-    () => waiting,
-  );
-  read(stream.readable.getReader(), link);
-  return link;
-}
-
-async function read(reader, link) {
-  try {
-    for (;;) {
-      const { value, done } = await reader.read();
-      if (done) break;
-      link.received(value);
-    }
-  } catch {
-    // The session ended.
   }
-  link.ended();
+  return within(WEBSOCKET_MS, SILENT, (signal) => overWebSocket(node, webSocket, signal));
 }
 
 function overWebSocket(node, WebSocket, signal) {
@@ -171,63 +186,93 @@ function overWebSocket(node, WebSocket, signal) {
       () => socket.close(),
       () => socket.bufferedAmount,
     );
+
     socket.onopen = () => resolve(link);
     socket.onmessage = ({ data }) => link.received(new Uint8Array(data));
     socket.onclose = () => {
+      // If the socket was open, the promise is settled already, and only the link ends.
       reject(new ShoalError('offline', `${node.name} cannot be reached`));
       link.ended();
     };
     // Some implementations report an error in addition to `close`, and throw if it has no handler.
-    socket.onerror = () => {};
+    socket.onerror = ignore;
     signal.addEventListener('abort', () => socket.close());
   });
 }
 
-// A connection. Data that is sent in one iteration of the event loop leaves together. `waiting()`
-// returns the number of bytes that have not left the page.
-export class Link {
-  onreceived = () => {};
-  onclosed = () => {};
-  #queue = [];
-  #isOpen = true;
-  #send;
-  #close;
+async function overWebTransport(node, hashes, signal) {
+  // The browser accepts a certificate by its hash, so nodes need none from a public authority.
+  const serverCertificateHashes = hashes.map((hash) => ({
+    algorithm: 'sha-256',
+    value: unhex(hash),
+  }));
+  const session = new WebTransport(node.webtransport[0], { serverCertificateHashes });
+  signal.addEventListener('abort', () => session.close());
+  // `readAll` notices the end. Without a handler, the browser would report an unhandled rejection.
+  session.closed.catch(ignore);
+  await session.ready;
 
-  constructor(node, transport, send, close, waiting = () => 0) {
-    Object.assign(this, { node, transport, waiting });
-    this.#send = send;
-    this.#close = close;
-  }
+  // One stream carries all requests. Unlike a WebSocket, it does not count its unsent bytes.
+  const stream = await session.createBidirectionalStream();
+  const writer = stream.writable.getWriter();
+  let waiting = 0;
+  const send = (bytes) => {
+    waiting += bytes.length;
+    writer.write(bytes).then(() => (waiting -= bytes.length), ignore);
+  };
+  const link = new Link(
+    node.name,
+    'webtransport',
+    send,
+    () => session.close(),
+    () => waiting,
+  );
+  readAll(stream.readable.getReader(), link);
+  return link;
+}
 
-  send(bytes) {
-    if (this.#queue.push(bytes) === 1) queueMicrotask(() => this.flush());
+// Passes a stream's data to the link, and ends the link with the stream.
+async function readAll(reader, link) {
+  try {
+    for (;;) {
+      const { value, done } = await reader.read();
+      if (done) break;
+      link.received(value);
+    }
+  } catch {
+    // The session ended.
   }
+  link.ended();
+}
 
-  received(bytes) {
-    if (this.#isOpen) this.onreceived(bytes);
-  }
+// Checks the new `urls` of a page whose stored data came from the cluster at `known`. `id` is that
+// cluster's, if it was ever reached. Returns true if they lead to the same cluster, and false if no
+// node responds at either. Otherwise fails with `config`.
+export async function isSameCluster(urls, known, id) {
+  const atNewUrls = clusterIdAt(urls);
+  const atOldUrls = clusterIdAt(known);
+  const found = await atNewUrls;
 
-  ended() {
-    if (!this.#isOpen) return;
-    this.#isOpen = false;
-    this.onclosed();
+  // The old addresses matter only if the id is unknown, or if the new ones are silent.
+  const wanted = (found && id) ?? (await atOldUrls);
+  if (wanted && found !== wanted) {
+    throw new ShoalError(
+      'config',
+      `the cluster of the stored data does not respond at ${urls}: open each cluster with another \`name\``,
+    );
   }
+  return !!found;
+}
 
-  // Closes the connection. After that, neither `onreceived` nor `onclosed` is called.
-  close() {
-    this.flush();
-    this.#isOpen = false;
-    this.#close();
-  }
+// Resolves to nothing if no node responds.
+const clusterIdAt = (urls) => discover(urls).then(({ cluster }) => cluster, ignore);
 
-  // Sends the waiting data now, without waiting for the end of the iteration.
-  flush() {
-    const queue = this.#queue;
-    this.#queue = [];
-    if (!this.#isOpen || queue.length === 0) return;
-    const whole = new Uint8Array(queue.reduce((sum, bytes) => sum + bytes.length, 0));
-    queue.reduce((at, bytes) => (whole.set(bytes, at), at + bytes.length), 0);
-    for (let at = 0; at < whole.length; at += PIECE_BYTES_MAX)
-      this.#send(whole.subarray(at, at + PIECE_BYTES_MAX));
+function concatenate(parts) {
+  const whole = new Uint8Array(parts.reduce((sum, bytes) => sum + bytes.length, 0));
+  let at = 0;
+  for (const bytes of parts) {
+    whole.set(bytes, at);
+    at += bytes.length;
   }
+  return whole;
 }

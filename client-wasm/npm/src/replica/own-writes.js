@@ -1,12 +1,14 @@
 // Lets the reads of all tabs show this browser's writes after a move to another region.
 //
-// Shape: the leading tab notes when each region last took writes. The other regions are then read
-// at the level `each`, until that time is *settled* for a keyspace. A cluster with one region
-// leaves this empty. Source: docs/design/regions.md#clients.
+// A write at the level `local` reaches other regions only later. So the leading tab notes when each
+// region last took writes. In any other region, tabs then read at the level `each`, which asks all
+// regions. That ends for a keyspace when the noted time is *settled*: it is so long ago that the
+// writes have arrived, or the application was told that they may be missing. A cluster with one
+// region notes nothing. Source: docs/design/regions.md#clients.
 
 import { ShoalError } from '../errors.js';
 
-// Anti-entropy has delivered a write by then, unless a region is away.
+// Anti-entropy has delivered a write by then, unless a region is unreachable.
 export const KEEP_MS = 600_000;
 
 // Whether a read may have this error only because of the level `each`.
@@ -22,13 +24,13 @@ export const staleError = () =>
 // else to nothing. If that read is impossible, it fails with `stale` once. `written` and `settled`
 // return a record that all tabs share, after adding their argument to it.
 export async function readAgain({ written, settled }, keyspace, region, read) {
-  const doubted = Object.entries(written()).filter(
+  const unsettled = Object.entries(written()).filter(
     ([other, at]) => other !== region && settled()[[keyspace, other]] !== at,
   );
   const settle = (before) => {
-    for (const [other, at] of doubted) if (at < before) settled({ [[keyspace, other]]: at });
+    for (const [other, at] of unsettled) if (at < before) settled({ [[keyspace, other]]: at });
   };
-  if (doubted.length === 0) return;
+  if (unsettled.length === 0) return;
   try {
     const result = await read();
     settle(Date.now() - KEEP_MS);

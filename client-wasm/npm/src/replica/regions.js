@@ -53,8 +53,11 @@ export function router(http, saved, failover) {
     if (cluster.nodes[0] && !cluster.nodes.some(({ region }) => region)) return http.urls;
     const settings = known.get(keyspace) ?? (await lookUp(keyspace, signal));
     // In the background, because the renewal of a lock must not wait.
-    if (settings.until < performance.now())
-      ((settings.until = performance.now() + SETTINGS_MS), lookUp(keyspace).catch(() => {}));
+    if (settings.until < performance.now()) {
+      settings.until = performance.now() + SETTINGS_MS;
+      lookUp(keyspace).catch(() => {});
+    }
+    // The data of a confined keyspace may go only to nodes in its regions, so these must be known.
     if (settings.confined && !cluster.nodes[0]) cluster = await discover(http.urls);
 
     const urlsIn = (name) => originsOf(addresses(partIn(cluster, name)));
@@ -85,19 +88,25 @@ export class Regions {
   // Opens a link in the best region that can be reached. `cluster` has arrived after `ms`.
   async dial(cluster, ms, avoided) {
     const all = new Set(cluster.nodes.map(({ region }) => region));
+
+    // A description lists the responding node first. If that node was slow, race all nodes to find
+    // a nearer region.
     this.#home ??= (
       all.size > 1 && ms > NEAR_MS
         ? await discover(addresses(cluster), cluster.cluster).catch(() => cluster)
         : cluster
     ).nodes[0]?.region;
-    const order =
+
+    // Prefer the current region, then the home. Regions that were left come last, in that order.
+    const preferred =
       this.#options.failover === false
         ? [this.#home]
         : [...new Set([this.current, this.#home, ...this.#area, ...all])];
+    const order = preferred.filter((region) => all.has(region));
+    order.sort((a, b) => this.#left.indexOf(a) - this.#left.indexOf(b));
+
     let problem = new ShoalError('offline', `the cluster has no region ${this.#home}`);
-    for (const region of order
-      .filter((one) => all.has(one))
-      .sort((a, b) => this.#left.indexOf(a) - this.#left.indexOf(b))) {
+    for (const region of order) {
       try {
         const link = await dial(partIn(cluster, region), this.#options, avoided);
         this.current = region;
@@ -120,19 +129,21 @@ export class Regions {
     this.leave();
     if (this.#wrong.has(this.current)) return false;
     this.#wrong.add(this.current);
-    [this.#home] = this.#area = regions;
+    this.#area = regions;
+    this.#home = regions[0];
     return true;
   }
 
   // Checks whether most nodes at home are alive. Returns true if it is time to connect there again.
   async mayReturn(cluster) {
     const home = this.#home;
-    const isAway = home && home !== this.current && !this.#wrong.has(home);
+    const hasLeftHome = home && home !== this.current && !this.#wrong.has(home);
     const found =
-      isAway && (await discover(addresses(partIn(cluster, home)), cluster.cluster).catch(() => {}));
+      hasLeftHome &&
+      (await discover(addresses(partIn(cluster, home)), cluster.cluster).catch(() => {}));
     const nodes = found ? partIn(found, home).nodes : [];
-    this.#healthyCount =
-      2 * nodes.filter(({ alive }) => alive).length > nodes.length ? this.#healthyCount + 1 : 0;
+    const isHealthy = 2 * nodes.filter(({ alive }) => alive).length > nodes.length;
+    this.#healthyCount = isHealthy ? this.#healthyCount + 1 : 0;
     if (this.#healthyCount <= HEALTHY_CHECKS) return false;
     this.current = home;
     this.#left = [...this.#wrong];

@@ -7,8 +7,8 @@
 // It shows whether the database is an older copy (docs/decisions/0024).
 // Negative keys of the inbox are *fences*, one for each term that was ended (`tabs.js`). A commit
 // adds the fence of its own term and deletes it again, so it fails if the fence exists.
-// Invariant: no write waits for a callback, because a tab that stands still would then block all
-// others.
+// Invariant: a transaction that writes makes all its requests at once, without waiting for a
+// callback. Otherwise a tab that hangs would keep it open, and block all other tabs.
 
 import { ShoalError, within } from '../errors.js';
 
@@ -47,7 +47,8 @@ export async function openStore(name) {
 // worked: some browsers are full, or do not allow it.
 export function remember(name, text) {
   try {
-    text ? local().setItem(name, text) : local().removeItem(name);
+    if (text) local().setItem(name, text);
+    else local().removeItem(name);
     return true;
   } catch {}
 }
@@ -75,7 +76,8 @@ class BrowserStore {
     const [keys] = await this.#transact(['state'], 'readonly', (table) => [
       table('state').getAllKeys(),
     ]);
-    // Numbers sort before all bytes, and arrays after them.
+    // Read the pages in slices of keys. In IndexedDB, 0 sorts before all keys of bytes, and `[]`
+    // after them.
     const bounds = [0, ...keys.filter((_, at) => at % SLICE_PAGES === 0), []];
     const slices = [
       ['outbox'],
@@ -84,7 +86,8 @@ class BrowserStore {
         .slice(1)
         .map((high, at) => ['state', IDBKeyRange.bound(bounds[at], high, false, true)]),
     ];
-    // Browsers copy a result when it is first used.
+    // Browsers copy a result when it is first used. Using each one as it arrives spreads that work
+    // over many tasks.
     const copied = (request) => Object.assign(request, { onsuccess: () => request.result });
     const read = (table) =>
       slices.flatMap(([name, range]) => [
@@ -102,13 +105,15 @@ class BrowserStore {
   commit(term, records, taken) {
     return this.#transact([...TABLES, INBOX], 'readwrite', (table) => {
       table(INBOX).add(0, fence(term));
-      for (const [name, key, value] of records)
-        value === undefined ? table(name).delete(key) : table(name).put(value, key);
+      for (const [name, key, value] of records) {
+        if (value === undefined) table(name).delete(key);
+        else table(name).put(value, key);
+      }
       for (const key of [fence(term), ...taken]) table(INBOX).delete(key);
     });
   }
 
-  // Returns the current term.
+  // Returns the current term, which is the number of fences.
   async term() {
     const read = () =>
       this.#transact([INBOX], 'readonly', (table) => [
@@ -127,8 +132,12 @@ class BrowserStore {
   // fails if `term` was ended.
   post(record, key, term) {
     return this.#transact([INBOX], 'readwrite', (table) => {
-      if (key) (table(INBOX).add(0, fence(term)), table(INBOX).delete(fence(term)));
-      record ? table(INBOX).put(record, key) : table(INBOX).delete(key);
+      if (key) {
+        table(INBOX).add(0, fence(term));
+        table(INBOX).delete(fence(term));
+      }
+      if (record) table(INBOX).put(record, key);
+      else table(INBOX).delete(key);
     });
   }
 

@@ -1,27 +1,38 @@
 // Several tabs, one replica: the tab that holds a lock *leads*, and the others speak to it over a
-// channel.
+// channel. Two replicas on one store would use the same session, and lose each other's writes.
 //
-// Shape: `Tabs` gives its owner one way to speak to the leading tab, which may be this one. A write
-// of another tab is durable in the inbox before the leading tab hears of it. So it counts once,
-// whichever tab leads then. A tab that the browser freezes releases the lock.
-// A tab that stands still cannot release it. So each *term* has a lock of its own, and the other
-// tabs end the term of a leading tab that does not respond. Messages carry their sender's term.
-// Invariant: the store refuses the commits of an ended term. Source: docs/decisions/0025, 0063.
+//                 gets the lock, loads the store
+//   candidate -----------------------------------> leading (`leader.js`)
+//       ^                                            |
+//       +---- frozen and resumed, or deposed --------+
+//
+// `Tabs` gives its owner one way to speak to the leading tab, which may be this one. A write of
+// another tab is durable in the *inbox* of the store before the leading tab hears of it. So it
+// counts once, whichever tab leads then.
+//
+// A tab that closes or that the browser freezes releases the lock. One that hangs, as at a
+// breakpoint, cannot. So time is divided into numbered *terms*, each with a lock of its own. The
+// other tabs *depose* a leading tab that does not respond: they end its term, and compete for the
+// next lock.
+//
+// Invariant: the store refuses the commits of an ended term, because the hung tab may wake up and
+// still believe that it leads. Source: docs/decisions/0025, 0063.
 
 import { hull } from '../query/range.js';
 
 const RESPONSE_TIMEOUT_MS = 300;
 const PING_MS = 1000;
 // Pings without a response after which a term is ended. The number doubles with each term, up to
-// the second one, because a tab that loads a large store does not respond either.
-const PINGS = [5, 80];
+// the maximum, because a tab that loads a large store does not respond either.
+const PINGS_MIN = 5;
+const PINGS_MAX = 80;
 // By how much that number falls again in each `PING_MS`.
 const PINGS_DECAY = 0.05;
 
 export class Tabs {
   #name;
   #lead;
-  #hear;
+  #notify;
   #channel;
   #leader = null;
   #store;
@@ -33,7 +44,7 @@ export class Tabs {
   // False if this tab cannot load the store.
   #canLead = true;
   #pinger;
-  #pings = { unanswered: 0, max: PINGS[0] };
+  #pings = { unanswered: 0, max: PINGS_MIN };
   // While this is set, the writes that this tab's last leader has handed back are not in the inbox
   // yet.
   #handover = null;
@@ -49,12 +60,14 @@ export class Tabs {
   #held = new Map();
   tab = `${Date.now().toString(36)}-${Math.random().toString(36).slice(2)}`;
 
-  // `lead(term)` creates this tab's leader; `hear(message)` handles what a leader reports.
-  constructor(name, store, lead, hear) {
+  // `lead(term)` creates this tab's leader. Besides the leader's reports, the owner gets `led` when
+  // it should ask a leader for the state again, and `unled` when there is none. `notify(message)`
+  // handles all these messages.
+  constructor(name, store, lead, notify) {
     this.#name = name;
     this.#store = store;
     this.#lead = lead;
-    this.#hear = hear;
+    this.#notify = notify;
   }
 
   get leads() {
@@ -75,27 +88,36 @@ export class Tabs {
   async start() {
     // A store in memory belongs to this tab alone, so this tab leads.
     const { signal } = this.#candidacy;
-    if (!this.#store.isLasting) return this.#take(signal);
+    if (!this.#store.isLasting) return this.#becomeLeader(signal);
     this.#term = await this.#store.term();
     if (signal.aborted) return;
     this.#channel = new BroadcastChannel(this.#name);
-    this.#channel.onmessage = ({ data }) => this.#heard(data);
+    this.#channel.onmessage = ({ data }) => this.#onMessage(data);
     const on = (event, handle) =>
       globalThis.document?.addEventListener(event, handle, { signal: this.#end.signal });
-    on('freeze', () => ((this.#isFrozen = true), this.#letGo('frozen')));
-    on('resume', () => ((this.#isFrozen = false), this.#standAgain()));
+    on('freeze', () => {
+      this.#isFrozen = true;
+      this.#stepDown('frozen');
+    });
+    on('resume', () => {
+      this.#isFrozen = false;
+      this.#competeAgain();
+    });
     this.#pinger = setInterval(() => this.#ping(), PING_MS);
+    // Lead at once if the lock is free. Otherwise get in line for it, without waiting here.
     await new Promise((resolve, reject) => {
-      const take = (lock) => (lock ? this.#hold(signal, resolve) : resolve(this.#stand(signal)));
+      const take = (lock) =>
+        lock ? this.#holdLock(signal, resolve) : resolve(this.#compete(signal));
       globalThis.navigator.locks.request(this.#lock, { ifAvailable: true }, take).catch(reject);
     });
-    if (!this.#leader) this.#hear({ type: 'led' });
+    if (!this.#leader) this.#notify({ type: 'led' });
   }
 
   // Sends a message to the leading tab.
   say(message) {
     message = { ...message, tab: this.tab };
-    this.#leader ? this.#leader.receive(message) : this.#post(message);
+    if (this.#leader) this.#leader.receive(message);
+    else this.#post(message);
   }
 
   // Sends a write to the leading tab. Its outcome is reported as a message.
@@ -117,17 +139,18 @@ export class Tabs {
     try {
       await (this.#posting = this.#store.post({ write }));
     } catch ({ message }) {
-      return (this.#fail(write, message), true);
+      this.#fail(write, message);
+      return true;
     }
     this.say({ type: 'inbox' });
     // The leading tab usually reports the write soon. If no tab leads now, this ends the wait.
     await new Promise((resolve) => setTimeout(resolve, RESPONSE_TIMEOUT_MS));
-    this.#hear({ type: 'resolved', id: write.id, outcome: 'posted' });
+    this.#notify({ type: 'resolved', id: write.id, outcome: 'posted' });
   }
 
   #fail({ id }, message) {
     if (this.#end.signal.aborted) this.#lostCount++;
-    this.#hear({ type: 'resolved', id, outcome: 'failed', code: 'storage', message });
+    this.#notify({ type: 'resolved', id, outcome: 'failed', code: 'storage', message });
   }
 
   // Notes which range of a collection this tab keeps, if any, in the name of a lock that tabs can
@@ -150,8 +173,8 @@ export class Tabs {
     await freeLast?.();
   }
 
-  // Returns the hull of `range` and of the ranges that open tabs keep. Only the leading tab asks,
-  // so results cannot pass each other.
+  // Returns the smallest range that contains `range` and the ranges that open tabs keep. Only the
+  // leading tab asks, so results arrive in order.
   #hull = async (collection, range) => {
     const prefix = this.#lockOf(collection);
     for (const { name } of this.#channel ? (await globalThis.navigator.locks.query()).held : []) {
@@ -172,7 +195,7 @@ export class Tabs {
   async close() {
     this.#end.abort();
     clearInterval(this.#pinger);
-    this.#letGo('closed');
+    this.#stepDown('closed');
     for (const free of this.#held.values()) free();
     this.#channel?.close();
     await this.#handover?.done;
@@ -182,30 +205,31 @@ export class Tabs {
   }
 
   // Waits for the lock, then leads.
-  #stand(signal) {
+  #compete(signal) {
     globalThis.navigator.locks
-      .request(this.#lock, { signal }, () => this.#hold(signal))
+      .request(this.#lock, { signal }, () => this.#holdLock(signal))
       .catch(() => {});
   }
 
   // Stops leading, and waits for the lock of the current term.
-  async #standAgain() {
-    this.#letGo('deposed');
+  async #competeAgain() {
+    this.#stepDown('deposed');
     const { signal } = (this.#candidacy = new AbortController());
     this.#term = Math.max(await this.#store.term().catch(() => 0), this.#term);
-    if (this.#canLead && !this.#isFrozen && !this.#end.signal.aborted) this.#stand(signal);
+    if (this.#canLead && !this.#isFrozen && !this.#end.signal.aborted) this.#compete(signal);
   }
 
   // Leads until `signal` is aborted.
-  async #hold(signal, onTaken) {
+  async #holdLock(signal, onTaken) {
     this.#hasLock ||= !signal.aborted;
-    await this.#take(signal);
+    await this.#becomeLeader(signal);
     onTaken?.();
     if (!signal.aborted) await new Promise((release) => signal.addEventListener('abort', release));
     if (!this.#isFrozen) await this.#handover?.done;
   }
 
-  async #take(signal) {
+  // Loads the store, and starts this tab's leader.
+  async #becomeLeader(signal) {
     const number = this.#term;
     const tell = (message) => {
       // Posting copies the pages, even if no tab listens. A tab that needs changes has asked for
@@ -213,7 +237,7 @@ export class Tabs {
       const isForOthers =
         message.type === 'changes' ? this.#expected.size > 0 : message.tab !== this.tab;
       if (isForOthers) this.#post({ ...message, term: number });
-      this.#hear(message);
+      this.#notify(message);
     };
     await this.#handover?.done;
     const leader =
@@ -224,20 +248,23 @@ export class Tabs {
         tell,
         hull: this.#hull,
         post: (write) => this.#toInbox(write),
-        resign: () => this.#standAgain(),
+        resign: () => this.#competeAgain(),
       }));
     if (signal.aborted) return;
     this.#leader = leader;
     // This tab must not lead, so it releases the lock for good. Otherwise no other tab could lead.
-    if (!leader) return ((this.#canLead = false), this.#letGo());
+    if (!leader) {
+      this.#canLead = false;
+      return this.#stepDown();
+    }
     this.#post({ type: 'led' });
     leader.start();
-    this.#hear({ type: 'led' });
+    this.#notify({ type: 'led' });
   }
 
   // Releases the lock, and moves the writes of this tab that its leader has not stored to the
   // inbox.
-  #letGo(why) {
+  #stepDown(why) {
     const leader = this.#leader;
     this.#leader = null;
     this.#hasLock = false;
@@ -252,41 +279,48 @@ export class Tabs {
     for (const write of ahead) this.#toInbox(write);
     const done = running.then((failed) => {
       this.#handover = null;
-      for (const write of failed)
-        ahead.length > 0 ? this.#fail(write, 'the write was not stored') : this.#toInbox(write);
+      for (const write of failed) {
+        if (ahead.length > 0) this.#fail(write, 'the write was not stored');
+        else this.#toInbox(write);
+      }
       for (const write of later) this.#toInbox(write);
     });
     this.#handover = { done, later };
-    this.#hear({ type: 'unled' });
+    this.#notify({ type: 'unled' });
   }
 
-  // Counts pings and not time, so that a pause of this tab is not taken for one of the leading tab.
+  // Pings the leading tab, and deposes it if too many pings stay unanswered. Counts pings and not
+  // time, so that a pause of this tab is not taken for one of the leading tab.
   async #ping() {
-    this.#pings.max = Math.max(this.#pings.max - PINGS_DECAY, PINGS[0]);
+    this.#pings.max = Math.max(this.#pings.max - PINGS_DECAY, PINGS_MIN);
     if (this.#hasLock || this.#isFrozen || !this.#canLead) return;
     if (this.#pings.unanswered++ < this.#pings.max) return this.#post({ type: 'ping' });
     const term = this.#term;
     this.#pings.unanswered = 0;
-    this.#hear({ type: 'unled', problem: 'the tab that holds the connection does not respond' });
+    this.#notify({ type: 'unled', problem: 'the tab that holds the connection does not respond' });
     await this.#store.endTerm(term).then(
-      () => this.#enter(term + 1),
-      () => this.#hear({ type: 'led' }),
+      () => this.#enterTerm(term + 1),
+      () => this.#notify({ type: 'led' }),
     );
   }
 
-  #enter(term) {
+  // Moves on to a later term, of which a message or this tab's own pings have told.
+  #enterTerm(term) {
     if (term <= this.#term) return;
     this.#term = term;
-    if (this.#pings.max < PINGS[1]) this.#pings.max = Math.min(2 * this.#pings.max, PINGS[1]);
-    this.#standAgain();
+    if (this.#pings.max < PINGS_MAX) this.#pings.max = Math.min(2 * this.#pings.max, PINGS_MAX);
+    this.#competeAgain();
     // The leading tab of this term may have announced itself already.
-    this.#hear({ type: 'led' });
+    this.#notify({ type: 'led' });
   }
 
-  #heard(message) {
+  // Handles a message from another tab.
+  #onMessage(message) {
     const { type, term } = message;
-    // The store cannot fence a version that knows no terms.
-    term === undefined ? (this.#pings.max = Infinity) : this.#enter(term);
+    // A tab with an older version of this package knows no terms, and the store cannot refuse its
+    // commits. So it is never deposed.
+    if (term === undefined) this.#pings.max = Infinity;
+    else this.#enterTerm(term);
     this.#checkSequence(message);
     if (type === 'ping') return this.#hasLock && this.#post({ type: 'pong' });
     if (['join', 'inbox', 'write', 'hold', 'discard', 'request'].includes(type))
@@ -294,17 +328,18 @@ export class Tabs {
     // The outcome of a write and a logout hold in every term.
     if (term < this.#term && type !== 'resolved' && type !== 'dismissed') return;
     this.#pings.unanswered = 0;
-    this.#hear(message);
+    this.#notify(message);
   }
 
-  // Chromium drops the messages for a tab that stands at a breakpoint. After a gap, the tabs tell
-  // each other everything again, as for a new leader.
+  // Chromium drops the messages for a tab that is paused at a breakpoint. After a gap, the tabs
+  // tell each other everything again, as for a new leader.
   #checkSequence({ from: tab, sequence }) {
-    // The name of a tab begins with the time at which it was opened.
+    // The name of a tab begins with the time at which it was opened. So all messages of a younger
+    // tab should have arrived here, from number 0 on.
     const expected = this.#expected.get(tab) ?? (tab > this.tab ? 0 : sequence);
     this.#expected.set(tab, sequence + 1);
     if (!(sequence > expected)) return;
-    if (!this.#leader) return this.#hear({ type: 'led' });
+    if (!this.#leader) return this.#notify({ type: 'led' });
     this.#post({ type: 'led' });
     this.say({ type: 'inbox' });
   }

@@ -1,16 +1,17 @@
 // Access tokens: fetches them from the application, and tells whose they are.
 //
-// Invariant: every request of a client gets its token from `tokensOf`, so none carries the token of
-// another account.
+// Invariant: every request of a client gets its token from `tokensOf`, which checks it against the
+// account. Another user can log in while a tab is open, and must not send the first user's writes.
 
 import { ShoalError, within } from '../errors.js';
 
 const FETCH_MS = 10_000;
 
-// Returns a function that fetches a token of `account`. The application vouches for tokens without
-// a subject.
+// Returns a function that fetches a token of `account`. A token without a subject cannot be
+// checked, and is trusted.
 export const tokensOf = (account, source) => async () => {
-  // The writes of a user must wait for a login. An anonymous connection would give them up.
+  // Only a client without a user connects anonymously. A user's writes must wait for a login,
+  // because a node would refuse them for good.
   if (!source && !(account.iss && account.sub)) return;
   const token = await fetchToken(source);
   if (!token) throw new ShoalError('unauthenticated', 'not authenticated: no user is logged in');
