@@ -1,20 +1,37 @@
-//! A session: a client's identity as an actor. It binds the client's operations.
+//! A session: the identity under which a client writes, so that a repeated write counts once.
 //!
-//! What: a session has the counter of dots, the hlc, the previous dot on each key, and the running
-//! totals of its counters. `bind` fixes everything about an operation before it is first sent: dot,
-//! value, hlc, expiry, total, and the state it is based on. So every retry sends the same bytes.
-//! `verdict` closes the operation. No clock, no randomness, no I/O: the native and the browser
-//! client share this code.
-//! Source: docs/design/data-model.md#binding; tests/sim/src/oracle.rs breaks these rules one by
-//! one.
-//! Invariants: a dot is used once. A counter operation is bound only after all earlier ones of this
-//! session on the same key have a verdict. A refused operation is taken out of the totals, and the
-//! next `prev` skips its dot. An operation that may be stored is never reported as refused, and
-//! stays in the totals and in the chain of `prev`. If it is a patch, its counters take no further
-//! addition until it is known to be stored, and none for another region.
+//! A client that gets no response cannot know whether its write was stored. If a node gave the
+//! write its version, as the coordinator does in Dynamo (§4.4), a retry through another node would
+//! be a second write. So in Shoal the client does it. A node grants it an *actor*, an id that no
+//! other writer has, and the client numbers its own writes. Actor and number together are a *dot*.
+//!
+//! To *bind* an operation is to turn it into a delta with a new dot and a timestamp (`Hlc`). The
+//! bytes of that delta never change afterwards. A replica that merges them twice ends in the same
+//! state as one that merges them once, so they may be sent any number of times, to any node.
+//!
+//! ```text
+//!                                       +-> Applied   stored
+//! Operation --bind--> open --verdict----+-> Refused   not stored; the session forgets it
+//!                (sent, perhaps often)  +-> Unknown   perhaps stored; the session assumes so
+//! ```
+//!
+//! `bind_at` is the whole plain case. Its parts:
+//! - `chain` remembers the session's previous dot on each key, which keeps contexts small.
+//! - `counters` handles additions, whose deltas carry running totals (`totals`).
+//! - `ahead` handles values that a client with a fast clock has written.
+//! - `stored` lets a session outlive its process.
+//!
+//! Invariants:
+//! - A dot is used once, because replicas would take a second write with it for a repetition.
+//! - An operation that may be stored is never reported as refused, because the application would
+//!   then make it again.
+//!
+//! There is no clock, randomness or I/O here, so that browsers and the simulator run the same code.
+//! Source: docs/design/data-model.md#binding. tests/sim/src/oracle.rs breaks its rules one by one.
 
 mod ahead;
 mod chain;
+mod counters;
 mod stored;
 mod totals;
 
@@ -24,7 +41,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Dot, EncodedContext};
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode, SessionGrant, Write};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::{self, Mint, Object, Operation, Path, Totals};
+use shoal_protocol::object::{self, Mint, Object, Operation, Path};
 use shoal_protocol::region::Level;
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::{Hlc, Now, WallTime};
@@ -32,23 +49,27 @@ use shoal_protocol::time::{Hlc, Now, WallTime};
 use ahead::Ahead;
 use chain::Chain;
 pub use stored::{StoredSession, StoredSessionError};
-use totals::{Running, TotalsTable};
+use totals::TotalsTable;
 
 /// A client's session.
 #[derive(Clone, Debug)]
 pub struct Session {
     grant: SessionGrant,
+    /// The number of the latest dot, on any key.
     last_dot: u64,
-    /// The session's own clock: never behind the wall clock, and never raised by the dates of
-    /// others.
-    hlc: Hlc,
-    /// Later dates that were read or written at single places.
-    ahead: Ahead,
     chain: Chain,
-    totals: TotalsTable,
     /// Bound operations without a verdict, by dot.
     open: SortedMap<u64, Open>,
-    /// Places with an open operation that contains counter totals.
+
+    /// The session's own clock: never behind the wall clock, and never raised by the timestamps of
+    /// other writers.
+    hlc: Hlc,
+    /// The keys at which the session has seen timestamps that are ahead of that clock.
+    ahead: Ahead,
+
+    /// What the session has added to each counter so far.
+    totals: TotalsTable,
+    /// The keys with an open counter operation. Further ones must wait for its verdict.
     counting: SortedSet<Place>,
     /// The hash of the region for which operations are bound; 0 without regions.
     region: u32,
@@ -58,7 +79,8 @@ pub struct Session {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Open {
     place: Place,
-    /// Previous dot on the place, used again if this operation is refused.
+    /// The session's previous dot on the key. The chain goes back to it if this operation is
+    /// refused.
     prev: u64,
     /// Whether later counter operations on the place must wait for this one.
     counting: bool,
@@ -72,7 +94,8 @@ struct Open {
 pub struct Observed {
     /// The object as read. Vacant if the operation did not read first.
     pub object: Object,
-    /// The sealed context that the node returned.
+    /// The context that the node returned. The node has sealed it, so a client cannot claim to have
+    /// seen events that never happened.
     pub contexts: Vec<EncodedContext>,
 }
 
@@ -112,7 +135,7 @@ pub struct BoundOperation {
     pub w: Option<u8>,
     /// Quorum mode; `None` for the keyspace's setting.
     pub quorum: Option<QuorumMode>,
-    /// As in `Write`.
+    /// Whether this is a patch that is based on a read; see `Write::has_read`.
     pub has_read: bool,
     /// The regions that need a quorum; `None` for the keyspace's setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -121,7 +144,8 @@ pub struct BoundOperation {
 
 impl BoundOperation {
     /// Returns the request for a client that sends the operation without a session if its key is
-    /// crowded. `must_win` is as in `Write`.
+    /// crowded. A key is *crowded* if it records too many sessions to take another one. With
+    /// `must_win`, a last-write-wins key refuses the write if it holds a later value.
     #[must_use]
     pub fn request_with_fallback(&self, must_win: bool) -> Write {
         Write { can_fall_back: true, must_win, ..self.request() }
@@ -196,6 +220,150 @@ impl Session {
         }
     }
 
+    /// Binds an operation. Register values without an expiry get the keyspace's.
+    ///
+    /// # Errors
+    /// See `BindError`. No dot was used.
+    pub fn bind(&mut self, now: Now, intent: &Intent<'_>) -> Result<BoundOperation, BindError> {
+        // Under last-write-wins, the write must be later than all that its writer has seen of the
+        // key, even if that came from a faster clock.
+        self.hlc = self.hlc.next_write(now.wall);
+        let after_remembered = self.ahead.at(intent.place).next_write(now.wall);
+        let after_observed = intent.observed.object.hlc_max().next_write(now.wall);
+        let hlc = self.hlc.max(after_remembered).max(after_observed);
+
+        let bound = self.bind_at(now.wall, hlc, intent)?;
+
+        // The session's next write to this key must in turn be later than this one.
+        if hlc > self.hlc {
+            self.ahead.note(intent.place, hlc);
+        }
+        Ok(bound)
+    }
+
+    /// Binds an operation that was written at `wall`. The caller gives the hlc, which must be
+    /// higher than that of everything that the writer had read or written at the place.
+    ///
+    /// # Errors
+    /// See `BindError`. No dot was used.
+    pub fn bind_at(
+        &mut self,
+        wall: WallTime,
+        hlc: Hlc,
+        intent: &Intent<'_>,
+    ) -> Result<BoundOperation, BindError> {
+        let Intent { place, spec, operation, observed, w, quorum, level } = *intent;
+        if self.is_over(wall) {
+            return Err(BindError::SessionOver);
+        }
+
+        // Apply the keyspace's settings, such as its default expiry.
+        let mut operation = operation.clone();
+        spec.prepare(&mut operation, wall).map_err(BindError::Refused)?;
+        let counters = self.plan_counters(place, &operation, &observed.object)?;
+
+        // Make the delta. A patch takes several consecutive dots, and is named by the last one.
+        let dot = Dot { actor: self.grant.actor, n: self.last_dot + operation.dots_count() };
+        let prev = self.chain.prev(place, self.last_dot + 1);
+        let mint = Mint { dot, prev, hlc, total: None };
+        let delta = object::bind_with_totals(&operation, &mint, &observed.object, &counters.totals)
+            .map_err(|error| BindError::Invalid { reason: error.to_string() })?;
+
+        // Nothing can fail from here on, so only now does the session change.
+        self.last_dot = dot.n;
+        self.chain.set(place, dot.n);
+        self.record_counters(place, &operation, dot, &counters);
+        let open = Open {
+            place: place.clone(),
+            prev,
+            counting: counters.is_counting,
+            added: counters.added,
+        };
+        self.open.insert(dot.n, open);
+
+        let contexts = observed.contexts.clone();
+        let has_read = matches!(operation, Operation::Patch(_)) && !contexts.is_empty();
+        Ok(BoundOperation {
+            grant: self.grant,
+            place: place.clone(),
+            dot,
+            delta: delta.encode(),
+            contexts,
+            w,
+            quorum,
+            has_read,
+            level,
+        })
+    }
+
+    /// Closes a bound operation, and returns the verdict to report. An operation that was already
+    /// closed is never reported as refused.
+    pub fn verdict(&mut self, dot: Dot, verdict: Verdict) -> Verdict {
+        let open = if dot.actor == self.grant.actor { self.open.remove(&dot.n) } else { None };
+        let Some(open) = open else {
+            return self.verdict_of_repetition(dot, verdict);
+        };
+
+        self.close_counters(&open, verdict);
+        if verdict == Verdict::Refused {
+            self.remove_from_chain(dot.n, &open);
+        }
+        verdict
+    }
+
+    /// Handles the verdict of an operation that is not open: the application has sent it again
+    /// after `Unknown`, or another session has bound it.
+    fn verdict_of_repetition(&mut self, dot: Dot, verdict: Verdict) -> Verdict {
+        match verdict {
+            Verdict::Applied => {
+                if dot.actor == self.grant.actor {
+                    self.totals.release_all(dot.n);
+                }
+                Verdict::Applied
+            }
+            // A refusal speaks only of this attempt. An earlier one may have been stored.
+            Verdict::Refused | Verdict::Unknown => Verdict::Unknown,
+        }
+    }
+
+    /// Lets later operations on the key skip a refused one. No replica will ever see its dot, so
+    /// naming it as the previous one would leave a gap in the key's context.
+    fn remove_from_chain(&mut self, dot: u64, refused: &Open) {
+        if self.chain.last(&refused.place) == Some(dot) {
+            self.chain.set(&refused.place, refused.prev);
+        }
+
+        // The bytes of the open operations stay as they are. But if one of them is refused, too,
+        // the chain must not go back to this dot.
+        for (_, later) in self.open.iter_mut() {
+            if later.prev == dot && later.place == refused.place {
+                later.prev = refused.prev;
+            }
+        }
+    }
+
+    /// Notes that an object was read: later operations on its place get a higher hlc than
+    /// everything in it.
+    pub fn observe(&mut self, now: Now, place: &Place, object: &Object) {
+        self.date_after(now, place, object.hlc_max());
+    }
+
+    /// Gives later operations on a place a timestamp after `hlc`. Returns false if it cannot,
+    /// because `hlc` is further in the future than clocks may differ.
+    pub fn date_after(&mut self, now: Now, place: &Place, hlc: Hlc) -> bool {
+        self.hlc = self.hlc.next_write(now.wall);
+        if hlc <= self.hlc {
+            return true;
+        }
+
+        if !hlc.is_implausible(now.wall) {
+            self.ahead.note(place, hlc);
+        }
+        // `Ahead` is bounded, and may have dropped the timestamp at once.
+        let remembered = self.ahead.at(place);
+        hlc <= remembered && !remembered.is_implausible(now.wall)
+    }
+
     /// Returns the session's id and the proof that a node granted it.
     #[must_use]
     pub const fn grant(&self) -> SessionGrant {
@@ -228,160 +396,10 @@ impl Session {
             .fold(0_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     }
 
-    /// Notes that an object was read: later operations on its place get a higher hlc than
-    /// everything in it.
-    pub fn observe(&mut self, now: Now, place: &Place, object: &Object) {
-        self.date_after(now, place, object.hlc_max());
-    }
-
-    /// Gives later operations on a place a date after `hlc`. Returns false if it cannot, as for an
-    /// implausible date.
-    pub fn date_after(&mut self, now: Now, place: &Place, hlc: Hlc) -> bool {
-        self.hlc = self.hlc.next_write(now.wall);
-        if hlc > self.hlc && !hlc.is_implausible(now.wall) {
-            self.ahead.note(place, hlc);
-        }
-        hlc <= self.hlc
-            || hlc <= self.ahead.at(place) && !self.ahead.at(place).is_implausible(now.wall)
-    }
-
-    /// Binds an operation. Register values without an expiry get the keyspace's.
-    ///
-    /// # Errors
-    /// See `BindError`. No dot was used.
-    pub fn bind(&mut self, now: Now, intent: &Intent<'_>) -> Result<BoundOperation, BindError> {
-        self.hlc = self.hlc.next_write(now.wall);
-        let seen = [self.ahead.at(intent.place), intent.observed.object.hlc_max()];
-        let hlc = seen.into_iter().map(|seen| seen.next_write(now.wall)).fold(self.hlc, Hlc::max);
-        let bound = self.bind_at(now.wall, hlc, intent)?;
-        if hlc > self.hlc {
-            self.ahead.note(intent.place, hlc);
-        }
-        Ok(bound)
-    }
-
-    /// Binds an operation that was written at `wall`. The caller gives the hlc, which must be
-    /// higher than that of everything that the writer had read or written at the place.
-    ///
-    /// # Errors
-    /// See `BindError`. No dot was used.
-    pub fn bind_at(
-        &mut self,
-        wall: WallTime,
-        hlc: Hlc,
-        intent: &Intent<'_>,
-    ) -> Result<BoundOperation, BindError> {
-        let Intent { place, spec, operation, observed, w, quorum, level } = *intent;
-        if self.is_over(wall) {
-            return Err(BindError::SessionOver);
-        }
-        let mut operation = operation.clone();
-        spec.prepare(&mut operation, wall).map_err(BindError::Refused)?;
-        let counting =
-            operation.binds_counters() || observed.object.resets_more_than(&operation, 0);
-        if counting && self.counting.contains(place) {
-            return Err(BindError::EarlierOpen);
-        }
-        let added = operation.additions();
-        let mut totals = Vec::new();
-        for (path, by) in &added {
-            totals.push(self.total_after(place, path, *by)?);
-        }
-        let dot = Dot { actor: self.grant.actor, n: self.last_dot + operation.dots_count() };
-        let prev = self.chain.prev(place, self.last_dot + 1);
-        let delta = object::bind_with_totals(
-            &operation,
-            &Mint { dot, prev, hlc, total: None },
-            &observed.object,
-            &totals,
-        )
-        .map_err(|error| BindError::Invalid { reason: error.to_string() })?;
-
-        self.last_dot = dot.n;
-        self.chain.set(place, dot.n);
-        let patch = (operation.dots_count() > 1).then_some(dot.n);
-        for ((path, _), totals) in added.iter().zip(totals) {
-            let region =
-                if patch.is_some() { self.region } else { self.totals.of(place, path).region };
-            self.totals.set(place, path, Running { totals, patch, region });
-        }
-        if counting {
-            self.counting.insert(place.clone());
-        }
-        self.open.insert(dot.n, Open { place: place.clone(), prev, counting, added });
-        let contexts = observed.contexts.clone();
-        let has_read = matches!(operation, Operation::Patch(_)) && !contexts.is_empty();
-        let place = place.clone();
-        let delta = delta.encode();
-        Ok(BoundOperation {
-            grant: self.grant,
-            place,
-            dot,
-            delta,
-            contexts,
-            w,
-            quorum,
-            has_read,
-            level,
-        })
-    }
-
-    /// Closes a bound operation, and returns the verdict to report. An operation that was already
-    /// closed is never reported as refused.
-    pub fn verdict(&mut self, dot: Dot, verdict: Verdict) -> Verdict {
-        let open = if dot.actor == self.grant.actor { self.open.remove(&dot.n) } else { None };
-        let Some(open) = open else {
-            if verdict == Verdict::Applied && dot.actor == self.grant.actor {
-                self.totals.release_all(dot.n);
-            }
-            return if verdict == Verdict::Refused { Verdict::Unknown } else { verdict };
-        };
-        if open.counting {
-            self.counting.remove(&open.place);
-        }
-        if verdict != Verdict::Unknown {
-            for (path, _) in open.added.iter() {
-                self.totals.release(&open.place, path);
-            }
-        }
-        if verdict == Verdict::Refused {
-            self.take_back(dot.n, &open);
-        }
-        verdict
-    }
-
     /// Returns the session in a form that can be stored.
     #[must_use]
     pub fn suspend(self) -> StoredSession {
         StoredSession::of(self)
-    }
-
-    /// Returns the running totals of a counter after adding `by`.
-    fn total_after(&self, place: &Place, path: &Path, by: i64) -> Result<Totals, BindError> {
-        let running = self.totals.of(place, path);
-        let has_moved = running.region != 0 && running.region != self.region;
-        if running.patch.is_some() || has_moved || !self.totals.has_capacity(place, path) {
-            return Err(BindError::SessionOver);
-        }
-        let total = running.totals.plus(by);
-        total.ok_or_else(|| BindError::Invalid {
-            reason: "the running total of the counter exceeds 2^64".into(),
-        })
-    }
-
-    /// Removes a refused operation from the total and from the chain of previous dots.
-    fn take_back(&mut self, dot: u64, refused: &Open) {
-        for (path, by) in &refused.added {
-            self.totals.take_back(&refused.place, path, *by);
-        }
-        if self.chain.last(&refused.place) == Some(dot) {
-            self.chain.set(&refused.place, refused.prev);
-        }
-        for (_, later) in self.open.iter_mut() {
-            if later.prev == dot && later.place == refused.place {
-                later.prev = refused.prev;
-            }
-        }
     }
 }
 

@@ -1,7 +1,7 @@
-//! The places with values that are dated ahead of the session's clock.
+//! The keys with values whose timestamps are ahead of the session's clock.
 //!
-//! Invariant: such a date raises later writes to its own place only. Otherwise a client with a fast
-//! clock would decide which writes of others win, at keys that it may not even write to.
+//! Invariant: such a timestamp raises later writes to its own key only. Otherwise a client with a
+//! fast clock would decide which writes of others win, at keys that it may not even write to.
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
@@ -29,7 +29,8 @@ impl Ahead {
 }
 
 /// Most places remembered. Guess: more than a client reads within a minute that were written with a
-/// fast clock.
+/// fast clock. With fewer, a write to a forgotten key can lose against the value that was read.
+/// More would slow down each write, which searches the list.
 const PLACES_MAX: usize = 64;
 
 #[cfg(test)]

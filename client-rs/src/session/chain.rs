@@ -1,8 +1,13 @@
 //! The previous dot of the session on each key.
 //!
-//! Shape: keys are known by a hash, so that a session can remember many. Two keys with one hash
-//! share their last dot, and each change between them leaves a gap. So the hash has a secret key:
-//! other clients can choose the names of keys.
+//! A session numbers its dots across all keys, so one key may get the dots 3 and 9. The second
+//! delta says that the previous dot was 3. Replicas can then record 4 to 9 as seen, and the key's
+//! context stays one range. Without that, it would get a *gap* with each write.
+//!
+//! Keys are known by a hash, so that a session can remember many. Two keys with one hash share
+//! their last dot, and each change between them leaves a gap. Other clients can choose the names of
+//! keys, and could provoke that, so the hash has a secret key.
+//!
 //! Invariant: `prev` is never below the true previous dot. A forgotten key gets `dot - 1`. That
 //! leaves a gap in the key's context, but never claims an event that was not seen
 //! (docs/design/data-model.md#binding).

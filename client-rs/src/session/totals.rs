@@ -52,7 +52,7 @@ impl TotalsTable {
         }
     }
 
-    /// Notes that a repetition has stored the operation `dot`.
+    /// Notes that the patch `dot`, whose outcome was unknown, was sent again and stored.
     pub(super) fn release_all(&mut self, dot: u64) {
         for (_, running) in self.0.iter_mut() {
             running.patch.take_if(|patch| *patch == dot);
