@@ -18,7 +18,7 @@ use shoal_protocol::watch::Changes;
 
 /// A message of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum NodeMessage {
     /// The node accepts the connection. It may carry requests of this session.
     Welcome(Welcome),
     /// A request got its response.
@@ -71,25 +71,25 @@ impl Conversation {
     ///
     /// # Errors
     /// `ConversationError`. The messages before the invalid bytes are lost, too.
-    pub fn received(&mut self, bytes: &[u8]) -> Result<Vec<Heard>, ConversationError> {
-        let mut heard = Vec::new();
+    pub fn received(&mut self, bytes: &[u8]) -> Result<Vec<NodeMessage>, ConversationError> {
+        let mut messages = Vec::new();
         self.frames.buffer().extend_from_slice(bytes);
         while let Some(frame) = self.frames.next_frame().map_err(|_| ConversationError)? {
-            heard.push(match frame.kind {
+            messages.push(match frame.kind {
                 FrameKind::Welcome if !self.is_welcome => {
                     self.is_welcome = true;
-                    Heard::Welcome(codec::decode(&frame.body).map_err(|_| ConversationError)?)
+                    NodeMessage::Welcome(codec::decode(&frame.body).map_err(|_| ConversationError)?)
                 }
                 FrameKind::Response if self.is_welcome => {
                     let response =
                         decode_response::<Reply>(&frame.body).map_err(|_| ConversationError)?;
-                    Heard::Response {
+                    NodeMessage::Response {
                         request: frame.request,
                         response: response.map(ClientResponse::from),
                     }
                 }
                 FrameKind::Goodbye => {
-                    Heard::Goodbye(codec::decode(&frame.body).map_err(|_| ConversationError)?)
+                    NodeMessage::Goodbye(codec::decode(&frame.body).map_err(|_| ConversationError)?)
                 }
                 FrameKind::Hello
                 | FrameKind::Welcome
@@ -99,7 +99,7 @@ impl Conversation {
                 | FrameKind::Trace => return Err(ConversationError),
             });
         }
-        Ok(heard)
+        Ok(messages)
     }
 }
 
@@ -194,13 +194,13 @@ mod tests {
             codec::encode_to(response, out)
         }));
         let mut conversation = Conversation::default();
-        let heard: Vec<Heard> =
+        let messages: Vec<NodeMessage> =
             bytes.iter().flat_map(|byte| conversation.received(&[*byte]).unwrap()).collect();
         assert_eq!(
-            heard,
+            messages,
             [
-                Heard::Welcome(welcome()),
-                Heard::Response { request: RequestId(7), response: refusal }
+                NodeMessage::Welcome(welcome()),
+                NodeMessage::Response { request: RequestId(7), response: refusal }
             ]
         );
     }

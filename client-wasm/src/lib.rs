@@ -1,6 +1,6 @@
 //! The browser client of Shoal: a replica in a tab.
 //!
-//! What: `replica` has the offline collections and the outbox, and makes the decisions.
+//! Begin with `replica`. It has the offline collections and the outbox, and makes the decisions.
 //! `conversation` is the protocol of a connection. `tab` combines both, and adds subscriptions and
 //! single reads. `plain` writes results as JSON. None of them has I/O, so they are tested natively.
 //! Objects, sessions and retries use the code of the native client. `web` is the interface for

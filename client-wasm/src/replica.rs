@@ -1,20 +1,59 @@
 //! The offline replica of a browser: the collections that it holds, and the outbox of local writes.
-//! No I/O.
 //!
-//! Shape: `handle` takes one input and appends effects. The host performs them in order and reports
-//! the results as new inputs. A read shows the server's state merged with the effects of the open
-//! writes.
-//! A local write shows at once, and is durable after the next commit. When the replica is
-//! connected, it *binds* the write (fixes its bytes), and sends it after the commit that stores
-//! these bytes. Every retry sends the same bytes, so the write counts once. Without a connection no
-//! write is bound, because the session that will send it is not known yet. A write to a `crowded`
-//! key is sent without the session, and may count more than once.
-//! Invariants: the commit that removes an acknowledged write from the outbox also merges it into
-//! the stored server state, so a view never loses a write for a moment. If a session is lost, its
-//! writes that may have been sent become `Uncertain` and are never sent again. The replica reports
-//! a key as absent only if a node has said so. Source: docs/decisions/0024.
+//! A page reads and writes without waiting for the network, and can be closed at any moment. Yet
+//! each write must reach the cluster and count once. The replica has no I/O: `handle` takes one
+//! input and appends effects. The *host* performs them in order, and reports the results as inputs.
+//!
+//! # One write
+//!
+//! ```text
+//! page              replica                            browser's store       node
+//!  |--- Write ----->| 1. add an entry to the outbox          |                |
+//!  |<-- Changed ----|------------- Commit ------------------>|                |
+//!  |<-- Durable ----|<------------ Committed ----------------|                |
+//!  |                | 2. once connected, bind the entry      |                |
+//!  |                |------------- Commit ------------------>|                |
+//!  |                |<------------ Committed ----------------|                |
+//!  |                | 3. Send, until there is a response -------------------->|
+//!  |<-- Acked ------| 4. move it into the held rows <------- Response --------|
+//! ```
+//!
+//! Step 1 is in `writing`, steps 2 and 3 are in `sending`, and step 4 is in `responses`. With a
+//! connection, steps 1 and 2 share one commit. To *bind* a write is to fix its bytes under the
+//! client's session (`shoal_client::session`). Every retry sends the same bytes, so the write
+//! counts once. Without a connection nothing is bound, because the session that will send it is not
+//! known yet. `entry` draws the stages of an entry.
+//!
+//! A read (`reading`) shows the *held* rows, which are the server's state as far as it has arrived
+//! (`held`, `collections`), merged with the writes in the outbox. A *place* is the address of an
+//! object: keyspace, collection and key.
+//!
+//! # Rare cases
+//!
+//! - `connection`: the session expires, or is lost.
+//! - `minting`: the browser's store is an older copy of itself.
+//! - `documents`: a write must read its key from a node first.
+//! - `crowded`: a key has too many writers to record this session.
+//! - `dropped`: a keyspace is dropped.
+//!
+//! # Invariants
+//!
+//! - Nothing is sent before it is stored in the browser. Otherwise the next page would bind the
+//!   write again, and it would count twice.
+//! - One commit removes an acknowledged write from the outbox and merges it into the held rows, so
+//!   the write never disappears from the page for a moment.
+//! - If a session is lost, its writes that may have been sent become `Uncertain`. They are never
+//!   sent again, because under another session they would be new writes.
+//! - A key is reported as absent only if a node has said so, because the replica holds only a part
+//!   of the data.
+//! - Objects are merged by the code of `shoal_protocol`, as on nodes. A second implementation would
+//!   differ some day, and the page would show a state that the cluster never reaches.
+//!
+//! Source: docs/decisions/0024. Dynamo has no such replica; its clients keep no data.
 
+mod collections;
 mod combined;
+mod connection;
 mod crowded;
 mod delivery;
 mod documents;
@@ -28,6 +67,7 @@ mod pages;
 mod reading;
 mod responses;
 mod seen;
+mod sending;
 mod store;
 mod writing;
 
@@ -59,15 +99,22 @@ pub use store::StoreError;
 /// The replica of one browser. Only one tab at a time runs it.
 #[derive(Debug)]
 pub struct Replica {
+    /// The settings of the keyspaces that were looked up.
     keyspaces: Vec<KeyspaceInfo>,
+    /// The server's state, as far as it has arrived.
     held: Held,
+    /// The local writes that no node has acknowledged.
     outbox: Outbox,
+    /// The session that binds them.
     minter: Minter,
+    /// The attempts to send them.
     delivery: Delivery,
+    /// The changes of all the above that are not durable yet.
     journal: Journal,
-    /// The replica's own clock, which no value of others raises. The next write gets a later date.
+    /// The timestamp of the last local write. The timestamps of other writers do not raise it.
     clock: Hlc,
-    /// The last entry in the store when the replica was loaded.
+    /// The last entry in the store when the replica was loaded. A copy of the store may have the
+    /// entries up to this one, too.
     loaded: EntryId,
 }
 
@@ -100,7 +147,7 @@ pub enum Input {
     Committed,
     /// The commit failed and changed nothing. The replica tries again.
     CommitFailed,
-    /// The host cannot store the witness, and no older one is left.
+    /// The host could not perform `Effect::Keep`, and has deleted the previous witness.
     NotKept,
     /// A node accepted the connection and granted this session.
     Connected(SessionGrant),
@@ -119,7 +166,7 @@ pub enum Input {
         response: Result<ClientResponse, RequestError>,
     },
     /// A node sent the states of some keys.
-    Told(Told),
+    Rows(ServerRows),
     /// A subscription has sent the whole range.
     CaughtUp {
         collection: Collection,
@@ -147,8 +194,8 @@ pub enum Effect {
     /// Write all records in one durable transaction. Response: `Committed` or `CommitFailed`; until
     /// then there is no other commit.
     Commit(Vec<StoredRecord>),
-    /// Store the witness outside of the database, in place of the last one, before the next effect.
-    /// Response: `NotKept` if that fails.
+    /// Store the witness (the session's last dot; see `minting`) outside of the database, in place
+    /// of the last one, before the next effect. Response: `NotKept` if that fails.
     Keep(Witness),
     /// Send a request to the node. Response: `Response` or `Disconnected`.
     Send {
@@ -156,7 +203,7 @@ pub enum Effect {
         request: RequestId,
         body: DataRequest,
     },
-    /// Subscribe to a collection. Response: `Told`, `CaughtUp` and `WatchEnded`.
+    /// Subscribe to a collection. Response: `Rows`, `CaughtUp` and `WatchEnded`.
     Watch {
         collection: Collection,
         /// Where to continue; `None` asks for the whole collection.
@@ -169,7 +216,7 @@ pub enum Effect {
     Reconnect,
     /// A place that has or had open writes may show another state than before.
     Changed(Place),
-    /// The page with this start was written or removed.
+    /// The page of rows (`pages`) that begins at this place was written or removed.
     PageChanged(Place),
     /// The collection became held or complete, has another range, or is no longer held.
     CollectionChanged(Collection),
@@ -210,17 +257,18 @@ pub enum Basis {
 
 /// The states of some keys of a collection, as a node sent them.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct ServerRows {
     pub collection: Collection,
-    /// The object of a deleted key is vacant.
+    /// A deleted key has an object without content.
     pub rows: Vec<Row>,
-    /// The objects have all that is left of the actors that ended by this day.
+    /// Tombstone GC may have purged the removals of the actors that ended by this day. So content
+    /// of these actors that the rows lack is deleted.
     pub horizon: Day,
     /// Where the subscription continues after these keys; `None` if the node has not said so yet.
     pub cursor: Option<Bytes>,
 }
 
-impl Told {
+impl ServerRows {
     /// Returns the state of one key.
     #[must_use]
     pub fn one(place: &Place, object: Bytes, context: EncodedContext, horizon: Day) -> Self {
@@ -283,42 +331,18 @@ pub enum WriteError {
 impl Replica {
     /// Handles one input, and appends the effects that it causes.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
+        // Everything below uses the time of the cluster, because the browser's clock can be wrong.
         if let Input::Time(wall) = input
-            && self.minter.correct(now.wall, wall)
+            && self.minter.correct_clock(now.wall, wall)
         {
             self.journal.note(Record::Identity);
         }
         let now = Now { wall: self.time(now.wall), ..now };
 
-        match input {
-            Input::Time(_) => {}
-            Input::Write(write) => self.write(now, write, None, out),
-            Input::Keyspace(info) => self.know(info, out),
-            Input::Dropped(id) => self.dropped(now.instant, id, out),
-            Input::Hold(collection, range) => self.hold(collection, range, out),
-            Input::Release(collection) => self.release(&collection, out),
-            Input::Discard(id) => self.discard(id),
-            Input::Retry(id, write) => self.retry(now, id, write, out),
-            Input::Committed => self.committed(out),
-            Input::CommitFailed => self.journal.failed(now.instant),
-            Input::NotKept => {
-                self.minter.forget_witness();
-                self.journal.note(Record::Identity);
-            }
-            Input::Connected(grant) => self.connected(grant, out),
-            Input::SessionRefused => self.lose_session(EntryId(0), out),
-            Input::Disconnected => self.disconnected(),
-            Input::Response { request, response } => self.on_response(now, request, response, out),
-            Input::Told(told) => self.told(told, out),
-            Input::CaughtUp { collection, cursor, gone } => {
-                self.caught_up(collection, cursor, gone, out)
-            }
-            Input::WatchEnded(collection) => self.held.ended(&collection, now.instant),
-            Input::WatchForbidden(collection) => self.forbidden(&collection, out),
-            Input::Deferred(request) => self.delivery.defer(now.instant, request),
-            Input::Tick => self.delivery.tick(now.instant),
-        }
+        self.apply(now, input, out);
 
+        // Any input may have changed rows, or unblocked a write. So all further steps are tried
+        // after each one.
         for start in self.held.pages.take_changed() {
             self.journal.note(Record::Page(start.clone()));
             out.push(Effect::PageChanged(start));
@@ -326,8 +350,50 @@ impl Replica {
         self.bind_waiting(now, out);
         self.commit(now.instant, out);
         self.send(out);
+        // Sending can change an entry that a quota had refused.
         self.commit(now.instant, out);
         self.watch_again(now.instant, out);
+    }
+
+    /// Passes an input to the part that handles it.
+    fn apply(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
+        match input {
+            // From the application.
+            Input::Write(write) => self.write(now, write, None, out),
+            Input::Retry(id, write) => self.retry(now, id, write, out),
+            Input::Discard(id) => self.discard(id),
+            Input::Hold(collection, range) => self.hold(collection, range, out),
+            Input::Release(collection) => self.release(&collection, out),
+
+            // From the browser's store.
+            Input::Committed => self.committed(out),
+            Input::CommitFailed => self.journal.failed(now.instant),
+            Input::NotKept => {
+                self.minter.forget_witness();
+                self.journal.note(Record::Identity);
+            }
+
+            // From the connection.
+            Input::Connected(grant) => self.connected(grant, out),
+            Input::SessionRefused => self.lose_session(EntryId::NONE, out),
+            Input::Disconnected => self.disconnected(),
+            Input::Response { request, response } => self.on_response(now, request, response, out),
+            Input::Deferred(request) => self.delivery.defer(now.instant, request),
+            Input::Keyspace(info) => self.on_keyspace(info, out),
+            Input::Dropped(id) => self.dropped(now.instant, id, out),
+
+            // From subscriptions.
+            Input::Rows(rows) => self.on_rows(rows, out),
+            Input::CaughtUp { collection, cursor, gone } => {
+                self.caught_up(collection, cursor, gone, out)
+            }
+            Input::WatchEnded(collection) => self.held.ended(&collection, now.instant),
+            Input::WatchForbidden(collection) => self.forbidden(&collection, out),
+
+            // From the clocks. `handle` has already applied a node's time.
+            Input::Time(_) => {}
+            Input::Tick => self.delivery.tick(now.instant),
+        }
     }
 
     /// Returns the time of the cluster when the browser's clock shows `wall`.
@@ -348,9 +414,13 @@ impl Replica {
     }
 }
 
-/// Limit on the number of outbox entries, including those that were given up. Guess.
+/// Limit on the number of outbox entries, including those that were given up. Guess: a smaller one
+/// refuses writes sooner while offline. A larger one slows down the opening of a page, which loads
+/// all entries.
 pub const OUTBOX_COUNT_MAX: usize = 10_000;
 /// Limit on the stored bytes of these entries. Guess: well below what browsers grant to a site.
+/// With more, commits could fail before the outbox is full. With less, fewer large values can be
+/// written offline.
 pub const OUTBOX_BYTES_MAX: usize = 32 << 20;
 
 #[cfg(test)]

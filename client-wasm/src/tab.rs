@@ -22,10 +22,10 @@ use shoal_protocol::time::{Instant, Now};
 use self::residency::Residency;
 use self::subscriptions::Subscription;
 pub use self::subscriptions::SubscriptionState;
-use crate::conversation::{BrowserRequest, Conversation, Heard, KeyspaceQuery};
+use crate::conversation::{BrowserRequest, Conversation, KeyspaceQuery, NodeMessage};
 use crate::replica::{
-    Collection, Effect, Input, LocalWrite, Outcome, Reading, Replica, StoreError, StoredRecord,
-    Told,
+    Collection, Effect, Input, LocalWrite, Outcome, Reading, Replica, ServerRows, StoreError,
+    StoredRecord,
 };
 use crate::replica::{Witness, WriteId};
 
@@ -33,13 +33,16 @@ use crate::replica::{Witness, WriteId};
 #[derive(Debug)]
 pub struct Tab {
     replica: Replica,
+    /// `None` without a connection.
     conversation: Option<Conversation>,
-    is_welcome: bool,
+    /// Whether the node has accepted the connection.
+    is_accepted: bool,
     /// Without a token, `Unauthenticated` refuses one request, and the connection goes on.
     has_token: bool,
     /// The browser's clocks when the node told its time.
     welcomed_at: Now,
     subscriptions: Vec<Subscription>,
+    /// The open requests, except those of the replica.
     in_flight: Vec<(RequestId, RequestPurpose)>,
     queries_count: u64,
     /// Whether a subscription has failed on this connection, perhaps because its deadline was too
@@ -136,7 +139,7 @@ pub enum QueryError {
     Refused(RequestError),
     /// The node's response does not fit the request.
     #[error("the node's response is invalid")]
-    Senseless,
+    InvalidResponse,
     /// The response may lack rows. Ask again.
     #[error("too few replicas responded")]
     Incomplete,
@@ -149,7 +152,7 @@ impl QueryError {
         match self {
             Self::ConnectionLost => "offline",
             Self::Refused(error) => error.code(),
-            Self::Senseless => "protocol",
+            Self::InvalidResponse => "protocol",
             Self::Incomplete => "unavailable",
         }
     }
@@ -189,7 +192,7 @@ impl Tab {
         Ok(Self {
             replica,
             conversation: None,
-            is_welcome: false,
+            is_accepted: false,
             has_token: false,
             welcomed_at: Now::default(),
             subscriptions: Vec::new(),
@@ -210,7 +213,7 @@ impl Tab {
     /// Returns whether the node accepts requests.
     #[must_use]
     pub const fn is_connected(&self) -> bool {
-        self.is_welcome
+        self.is_accepted
     }
 
     /// Returns when the host has to send `Input::Tick`.
@@ -234,6 +237,7 @@ impl Tab {
     pub fn closed(&mut self, now: Now, out: &mut Vec<Action>) {
         if self.conversation.take().is_some() {
             self.fail_queries(out);
+            // These requests had no effect, so they must not be put in doubt with those in flight.
             for (_, request, _) in std::mem::take(&mut self.refusals) {
                 self.handle(now, Input::Deferred(request), out);
             }
@@ -244,12 +248,14 @@ impl Tab {
     /// Handles bytes from the node.
     pub fn received(&mut self, now: Now, bytes: &[u8], out: &mut Vec<Action>) {
         let Some(conversation) = &mut self.conversation else { return };
-        let Ok(heard) = conversation.received(bytes) else { return self.hang_up(now, None, out) };
+        let Ok(messages) = conversation.received(bytes) else {
+            return self.hang_up(now, None, out);
+        };
 
-        for heard in heard {
-            match heard {
-                Heard::Welcome(welcome) => {
-                    self.is_welcome = true;
+        for message in messages {
+            match message {
+                NodeMessage::Welcome(welcome) => {
+                    self.is_accepted = true;
                     self.welcomed_at = now;
                     self.handle(now, Input::Time(welcome.wall), out);
                     out.push(Action::Welcomed(welcome.node));
@@ -258,14 +264,16 @@ impl Tab {
                 }
                 // The access token has expired. The next connection uses a new one and sends the
                 // request again.
-                Heard::Response {
+                NodeMessage::Response {
                     request,
                     response: Err(error @ RequestError::Unauthenticated { .. }),
                 } if self.has_token => {
                     self.handle(now, Input::Deferred(request), out);
                     return self.hang_up(now, Some(error), out);
                 }
-                Heard::Response {
+                // The user may have got this right since the token was issued. So the refusal is
+                // held back until the host has looked for a newer token.
+                NodeMessage::Response {
                     request,
                     response:
                         Err(
@@ -277,8 +285,10 @@ impl Tab {
                     self.refusals.push((self.queries_count, request, error));
                     out.push(Action::CheckToken(self.queries_count));
                 }
-                Heard::Response { request, response } => self.route(now, request, response, out),
-                Heard::Goodbye(error) => {
+                NodeMessage::Response { request, response } => {
+                    self.route(now, request, response, out)
+                }
+                NodeMessage::Goodbye(error) => {
                     if matches!(error, RequestError::SessionExpired | RequestError::ForeignSession)
                     {
                         self.handle(now, Input::SessionRefused, out);
@@ -313,12 +323,14 @@ impl Tab {
         let purpose = self.in_flight.iter().position(|(open, _)| *open == request);
         match purpose.map(|at| self.in_flight.swap_remove(at).1) {
             Some(RequestPurpose::Subscription(collection)) => {
+                // The subscription may have been replaced since it sent the request.
                 if self.subscription(&collection).is_some_and(|open| open.request == Some(request))
                 {
                     self.on_subscription_response(now, &collection, response, out);
                 }
             }
             Some(purpose) => self.on_response(now, purpose, response, out),
+            // The request is a write of the replica, or the read before one.
             None => {
                 if let Err(error) = &response
                     && (error.is_retryable()
@@ -340,7 +352,7 @@ impl Tab {
     pub fn write(&mut self, now: Now, write: LocalWrite, out: &mut Vec<Action>) {
         // If the browser's clock was set, or the device has slept, a node must tell the time again.
         let passed_ms = now.instant.since(self.welcomed_at.instant).as_millis() as u64;
-        if self.is_welcome
+        if self.is_accepted
             && now.wall.0.abs_diff(self.welcomed_at.wall.0 + passed_ms) > CLOCK_STEP_MS_MAX
         {
             self.hang_up(now, None, out);
@@ -433,7 +445,7 @@ impl Tab {
     }
 
     fn fail_queries(&mut self, out: &mut Vec<Action>) {
-        self.is_welcome = false;
+        self.is_accepted = false;
         self.subscriptions.clear();
         self.has_subscription_failed = false;
         for (_, purpose) in std::mem::take(&mut self.in_flight) {
@@ -449,7 +461,7 @@ impl Tab {
         body: BrowserRequest,
         out: &mut Vec<Action>,
     ) -> Option<RequestId> {
-        if !self.is_welcome {
+        if !self.is_accepted {
             if let RequestPurpose::Keyspace(query) | RequestPurpose::Object(query, _) = purpose {
                 out.push(Action::Responded { query, response: Err(QueryError::ConnectionLost) });
             }
@@ -475,7 +487,7 @@ impl Tab {
         deadline_ms: u32,
         out: &mut Vec<Action>,
     ) {
-        if self.is_welcome {
+        if self.is_accepted {
             let body = self.withhold(request, body);
             out.push(Action::Send(Conversation::request(request, body, deadline_ms)));
         }
@@ -488,6 +500,8 @@ impl Tab {
         response: Result<ClientResponse, RequestError>,
         out: &mut Vec<Action>,
     ) {
+        // The read may have failed because it demanded a write that this region lacks. It is
+        // reported once, and the next read goes without that demand.
         if let (RequestPurpose::Object(_, place), Err(error)) = (&purpose, &response)
             && !error.is_retryable()
             && !matches!(error, RequestError::WrongRegion { .. })
@@ -501,17 +515,20 @@ impl Tab {
             }
             (RequestPurpose::Object(query, place), Ok(ClientResponse::Got(got))) => {
                 if Object::decode_shared(&got.object).is_err() {
-                    return out
-                        .push(Action::Responded { query, response: Err(QueryError::Senseless) });
+                    return out.push(Action::Responded {
+                        query,
+                        response: Err(QueryError::InvalidResponse),
+                    });
                 }
-                let told = Told::one(&place, got.object, got.context, got.horizon);
-                self.handle(now, Input::Told(told), out);
+                let rows = ServerRows::one(&place, got.object, got.context, got.horizon);
+                self.handle(now, Input::Rows(rows), out);
                 let reading = self.replica.fetched(&place);
                 (query, Ok(QueryResult::Object(place, Box::new(reading))))
             }
-            (RequestPurpose::Keyspace(query) | RequestPurpose::Object(query, _), response) => {
-                (query, Err(response.map_or_else(QueryError::Refused, |_| QueryError::Senseless)))
-            }
+            (RequestPurpose::Keyspace(query) | RequestPurpose::Object(query, _), response) => (
+                query,
+                Err(response.map_or_else(QueryError::Refused, |_| QueryError::InvalidResponse)),
+            ),
             (RequestPurpose::Successor(_), Ok(ClientResponse::Keyspace(info))) => {
                 return self.handle(now, Input::Keyspace(info), out);
             }
@@ -542,10 +559,11 @@ impl Tab {
 
 /// Set in the ids of requests that do not come from the replica.
 const QUERY_BIT: u64 = 1 << 63;
-/// How long a node may take to respond to a request. Guess.
+/// How long a node may take to respond to a request. Guess: a shorter time fails requests that a
+/// busy node would have served. A longer one delays the retry when replicas are silent.
 pub(crate) const DEADLINE_MS: u32 = 5_000;
-/// Largest jump of the browser's clock after which a connection is kept, in ms. Nodes ignore as
-/// much.
+/// Largest jump of the browser's clock after which a connection is kept, in ms. A node tolerates
+/// the same error of its own clock.
 const CLOCK_STEP_MS_MAX: u64 = 5_000;
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ pub fn group(number: u64) -> u128 {
 /// JSON.
 #[must_use]
 pub fn sample(seed: u64, conflict: Conflict) -> (Object, String) {
-    // With few fields and values, edits often meet their bases.
+    // With few fields and values, edits often meet a number or an array that they apply to.
     let fields_count = 1 + seed % 5;
     let values_count = if seed % 7 < 4 { SAMPLE_BASES_COUNT } else { SAMPLE_VALUES.len() as u64 };
     let mut object = merged(seed, &|below| {
@@ -128,7 +128,7 @@ fn merged(seed: u64, operation: &dyn Fn(Below<'_>) -> Operation) -> Object {
         let actor = Actor::session(20_000, writer as u64 + 1);
         let own = operation.counter_path().map(|path| own_total(object, actor, &path));
         let total = own.zip(operation.counter_by()).and_then(|(own, by)| own.plus(by));
-        // Up to a millisecond passes, so edits are dated on both sides of expiries.
+        // Up to a millisecond passes, so edits fall both before and after the expiry of values.
         let hlc = Hlc(object.hlc_max().0 + 1 + (below(3) << 15));
         let mint = Mint { dot: Dot { actor, n: *last + 1 }, prev: *last, hlc, total };
         if let Ok(delta) = bind(&operation, &mint, object) {

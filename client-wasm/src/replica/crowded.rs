@@ -1,12 +1,17 @@
 //! Crowded keys: writes that a node refuses because their key has no capacity for this session are
 //! sent without it.
 //!
-//! Shape: the bound entries of a place become *sessionless* together, once all of them were
-//! refused. If a node takes one of them instead, the session is in the key, and the others are sent
-//! again as they are. Sessionless entries go out one after the other. Each response has the delta
-//! that a replica has minted, so the next entry can remove it.
-//! Invariant: an entry is sent without its session only after that stage is durable. So it is never
-//! reported as exact.
+//! A key records each session that has written to it, so that it recognizes repeated writes. A key
+//! with too many of them is *crowded*, and refuses new ones. The operation is then sent as it is,
+//! and a node makes the delta under its own actor. A repetition of that can count twice.
+//!
+//! The bound entries of a key become *sessionless* together, once all of them were refused. If a
+//! node takes one of them instead, the session is in the key, and the others are sent again as they
+//! are. Sessionless entries go out one after the other. Each response has the delta that the node
+//! has made, so the next entry can remove it.
+//!
+//! Invariant: an entry is sent without its session only after that stage is durable. Otherwise the
+//! next page would send the bound form, and report that the write counted once.
 //! Source: docs/decisions/0048.
 
 use std::time::Duration;
@@ -28,9 +33,11 @@ impl Replica {
             return false;
         };
         match Fallback::after(refusal, &entry.operation, self.delivery.may_have_happened(id)) {
-            // Without the session, a replica gives the value a date that wins.
+            // The second case is a write that must win, but has lost against a later timestamp.
+            // Without the session, a node gives it a timestamp that wins.
             Some(Fallback::WithoutSession | Fallback::DateAfter(_)) => self.crowded_out(now, id),
-            Some(Fallback::KeepDate) if self.delivery.waive_winning(id) => {
+            // Its additions may be stored already, so only the same bytes may be sent again.
+            Some(Fallback::KeepDate) if self.delivery.treat_as_offline(id) => {
                 self.delivery.pause(now, id, Duration::ZERO)
             }
             Some(Fallback::KeepDate) | None => return false,
@@ -43,6 +50,7 @@ impl Replica {
         let Some(place) = self.outbox.entry(id).map(|entry| entry.place.clone()) else { return };
         self.delivery.crowd_out(id);
         self.delivery.pause(now, id, Duration::ZERO);
+        // Wait for the other bound entries of the key. One of them may still get the session in.
         let bound = self.outbox.bound_at(&place);
         if !bound.iter().all(|id| self.delivery.is_crowded_out(*id)) {
             return;
@@ -65,9 +73,10 @@ impl Replica {
 
     /// Keeps the server's state of `place` in the views as it is, until its first entry has a
     /// response. A subscription may bring the effect of that entry earlier, under an actor that
-    /// this replica cannot recognize. It would show twice.
+    /// this replica cannot recognize. The write would then show twice: there, and as its preview.
     pub(super) fn freeze(&mut self, place: &Place) {
-        let is_partial = self.held.is_told(place).is_some() && !self.held.knows(place);
+        // A row that has only this replica's own writes is not the key's state, and is not kept.
+        let is_partial = self.held.is_from_node(place).is_some() && !self.held.knows(place);
         if let Some(seen) = self.held.seen(place).filter(|_| !is_partial) {
             self.outbox.freeze(place, &seen);
         }
@@ -76,18 +85,20 @@ impl Replica {
 
 /// Returns the request for a sessionless entry that is the first of its place.
 pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
+    // Tell the node what the writer had seen, if the operation's effect depends on that.
     let mut seen = Seen::default();
     let is_offline =
         !is_written_online && (entry.reads.is_some() || entry.operation.value().is_some());
     // A read of a busy key is outdated at once, so the node reads instead.
     let has_read = entry.reads.is_some_and(|reads| reads.count > 0);
-    let removes = !has_read && (entry.operation.observes() || entry.operation.is_blind_put());
-    if removes || is_offline {
+    let sends_context = !has_read && (entry.operation.observes() || entry.operation.is_blind_put());
+    if sends_context || is_offline {
         seen.merge(&entry.acked);
         seen.merge(&entry.seen);
         seen.drop_unproven(PREVIEW);
         entry.forget_lifetimes(&mut seen.object);
     }
+    // An offline write keeps its timestamp, and says itself what it removes.
     let offline = is_offline.then(|| {
         let removal = entry.preview_on(&seen.object).unwrap_or_default().removal(PREVIEW).encode();
         Box::new(OfflineTerms { date: entry.hlc, removal })
@@ -95,7 +106,7 @@ pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
     OperateOnCopy {
         place: entry.place.clone(),
         operation: entry.operation.clone(),
-        seen: removes.then(|| seen.object.context().encode().into()),
+        seen: sends_context.then(|| seen.object.context().encode().into()),
         contexts: seen.proofs.sealed(),
         offline,
         level: entry.level,

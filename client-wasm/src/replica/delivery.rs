@@ -1,7 +1,18 @@
 //! Delivery: which outbox entries are ready, in flight, or waiting for another attempt.
 //!
-//! Invariant: an entry is *in doubt* as soon as an attempt may have reached a node, until a node
-//! reports its outcome. An entry in doubt is never reported as refused.
+//! ```text
+//!         mark_ready          next                 complete
+//! (idle) -----------> ready --------> in flight -------------> (idle)
+//!                      ^ ^               |                        | pause
+//!                      | +- disconnected +                        v
+//!                      +------------- tick, or disconnected --- paused
+//! ```
+//!
+//! `withdraw` and `forget` make an entry idle from any state. None of this is stored.
+//!
+//! Invariant: an entry is *in doubt* as soon as an attempt may have been stored, and stays so until
+//! it is acknowledged or given up. It is then never reported as refused, because a refusal speaks
+//! only of the latest attempt.
 
 use std::time::Duration;
 
@@ -18,24 +29,36 @@ use super::outbox::EntryId;
 pub(super) struct Delivery {
     is_connected: bool,
     ready: SortedSet<EntryId>,
-    flying: Vec<(RequestId, EntryId)>,
+    in_flight: Vec<(RequestId, EntryId)>,
+    /// The entries whose last attempt has failed, including the paused ones.
     failures: Vec<Failures>,
-    /// Entries in doubt.
-    doubted: SortedSet<EntryId>,
-    /// Entries whose last attempt was refused by a crowded key.
-    crowded_out: SortedSet<EntryId>,
-    /// Entries that were written during this connection. All others are ordered by their dates.
-    online: SortedSet<EntryId>,
-    /// Entries whose request is a read, which puts nothing in doubt.
-    reading: SortedSet<EntryId>,
-    /// Entries of collections that were unavailable. They get at most half of the requests in
-    /// flight.
-    stalled: SortedSet<EntryId>,
-    /// Those of them that are ready, and have let the others pass.
-    passed: SortedSet<EntryId>,
+    marks: Marks,
+    stalled: Stalled,
     last_request: u64,
     /// Draws the length of pauses only.
     rng: ChaCha8Rng,
+}
+
+/// Facts about entries that are independent of their state.
+#[derive(Debug, Default)]
+struct Marks {
+    /// An attempt may have been stored.
+    in_doubt: SortedSet<EntryId>,
+    /// The entry was written during this connection, so it must win under last-write-wins.
+    online: SortedSet<EntryId>,
+    /// The entry's request is a read, which puts nothing in doubt.
+    reading: SortedSet<EntryId>,
+    /// The last attempt was refused by a crowded key.
+    crowded_out: SortedSet<EntryId>,
+}
+
+/// The entries of collections whose replicas were unavailable. They are sent last, and get at most
+/// half of the requests in flight, so that they cannot hold up the writes to other collections.
+#[derive(Debug, Default)]
+struct Stalled {
+    all: SortedSet<EntryId>,
+    /// Those that are ready, and were moved here from `Delivery::ready`.
+    ready: SortedSet<EntryId>,
 }
 
 /// Failed attempts to send one entry.
@@ -54,14 +77,10 @@ impl Delivery {
         Self {
             is_connected: false,
             ready: sent.clone(),
-            flying: Vec::new(),
+            in_flight: Vec::new(),
             failures: Vec::new(),
-            doubted: sent,
-            crowded_out: SortedSet::new(),
-            online: SortedSet::new(),
-            reading: SortedSet::new(),
-            stalled: SortedSet::new(),
-            passed: SortedSet::new(),
+            marks: Marks { in_doubt: sent, ..Marks::default() },
+            stalled: Stalled::default(),
             last_request: 0,
             rng: ChaCha8Rng::seed_from_u64(seed),
         }
@@ -76,12 +95,12 @@ impl Delivery {
         self.is_connected = true;
     }
 
-    /// Marks the requests in flight as doubtful, because nodes may have received them. The next
+    /// Puts the requests in flight in doubt, because nodes may have received them. The next
     /// connection sends them and all paused entries again without delay.
     pub(super) fn disconnected(&mut self) {
         self.is_connected = false;
-        self.online = SortedSet::new();
-        for (_, id) in std::mem::take(&mut self.flying) {
+        self.marks.online = SortedSet::new();
+        for (_, id) in std::mem::take(&mut self.in_flight) {
             self.doubt(id);
             self.ready.insert(id);
         }
@@ -95,63 +114,71 @@ impl Delivery {
     /// Notes that an entry was written just now.
     pub(super) fn written(&mut self, id: EntryId) {
         if self.is_connected {
-            self.online.insert(id);
+            self.marks.online.insert(id);
         }
     }
 
     pub(super) fn is_written_online(&self, id: EntryId) -> bool {
-        self.online.contains(&id)
+        self.marks.online.contains(&id)
     }
 
-    /// Lets the date of an entry decide from now on. Returns whether it was written online.
-    pub(super) fn waive_winning(&mut self, id: EntryId) -> bool {
+    /// Stops demanding that an entry wins under last-write-wins; its timestamp decides from now on.
+    /// Returns whether that is a change.
+    pub(super) fn treat_as_offline(&mut self, id: EntryId) -> bool {
         let was_online = self.is_written_online(id);
-        self.online.remove(&id);
+        self.marks.online.remove(&id);
         was_online
     }
 
     /// Begins to read the key of an entry, unless that has begun. It goes on until the entry is
     /// withdrawn.
-    pub(super) fn read(&mut self, id: EntryId) {
-        if self.reading.insert(id) {
+    pub(super) fn begin_read(&mut self, id: EntryId) {
+        if self.marks.reading.insert(id) {
             self.ready.insert(id);
         }
     }
 
     pub(super) fn is_reading(&self, id: EntryId) -> bool {
-        self.reading.contains(&id)
+        self.marks.reading.contains(&id)
     }
 
     /// Marks an entry as ready, after its bytes became durable in the browser.
-    pub(super) fn may_go(&mut self, id: EntryId) {
+    pub(super) fn mark_ready(&mut self, id: EntryId) {
         self.ready.insert(id);
     }
 
     /// Returns the next entry to send, and puts it in flight. `None`: nothing is ready, or too much
     /// is in flight.
     pub(super) fn next(&mut self) -> Option<(RequestId, EntryId)> {
-        if !self.is_connected || self.flying.len() >= FLYING_MAX {
+        if !self.is_connected || self.in_flight.len() >= IN_FLIGHT_MAX {
             return None;
         }
-        let id = loop {
-            match self.ready.pop_first() {
-                Some(id) if self.stalled.contains(&id) => _ = self.passed.insert(id),
-                Some(id) => break id,
-                None if self.flying.len() < FLYING_MAX / 2 => break self.passed.pop_first()?,
-                None => return None,
-            }
-        };
-        self.crowded_out.remove(&id);
+        let id = self.pop_ready()?;
+        self.marks.crowded_out.remove(&id);
         self.last_request += 1;
         let request = RequestId(self.last_request);
-        self.flying.push((request, id));
+        self.in_flight.push((request, id));
         Some((request, id))
     }
 
+    /// Takes the oldest ready entry that is not stalled. If there is none, takes a stalled one.
+    fn pop_ready(&mut self) -> Option<EntryId> {
+        while let Some(id) = self.ready.pop_first() {
+            if !self.stalled.all.contains(&id) {
+                return Some(id);
+            }
+            self.stalled.ready.insert(id);
+        }
+        if self.in_flight.len() >= IN_FLIGHT_MAX / 2 {
+            return None;
+        }
+        self.stalled.ready.pop_first()
+    }
+
     /// Returns the entry of a completed request; `None` if the request was forgotten meanwhile.
-    pub(super) fn landed(&mut self, request: RequestId) -> Option<EntryId> {
-        let at = self.flying.iter().position(|(flying, _)| *flying == request)?;
-        Some(self.flying.swap_remove(at).1)
+    pub(super) fn complete(&mut self, request: RequestId) -> Option<EntryId> {
+        let at = self.in_flight.iter().position(|(sent, _)| *sent == request)?;
+        Some(self.in_flight.swap_remove(at).1)
     }
 
     /// Schedules another attempt after a pause, which grows with each failure.
@@ -162,9 +189,10 @@ impl Delivery {
         self.failures.push(Failures { id, count, until });
     }
 
-    /// Schedules another attempt of a request that had no effect.
+    /// Schedules another attempt of a request that had no effect, on a connection that is about to
+    /// end.
     pub(super) fn defer(&mut self, now: Instant, request: RequestId) {
-        if let Some(id) = self.landed(request) {
+        if let Some(id) = self.complete(request) {
             self.pause(now, id, Duration::ZERO);
         }
         // Another entry must not take its place on the connection that ends, because it would then
@@ -172,53 +200,54 @@ impl Delivery {
         self.is_connected = false;
     }
 
+    /// Notes that the last attempt of an entry may have been stored.
     pub(super) fn doubt(&mut self, id: EntryId) {
         if !self.is_reading(id) {
-            self.doubted.insert(id);
+            self.marks.in_doubt.insert(id);
         }
     }
 
-    /// Returns whether the entry was not stalled before.
+    /// Marks an entry as stalled. Returns whether it was not stalled before.
     pub(super) fn stall(&mut self, id: EntryId) -> bool {
-        self.stalled.insert(id)
+        self.stalled.all.insert(id)
     }
 
     pub(super) fn has_stalled(&self) -> bool {
-        !self.stalled.is_empty()
+        !self.stalled.all.is_empty()
     }
 
     pub(super) fn crowd_out(&mut self, id: EntryId) {
-        self.crowded_out.insert(id);
+        self.marks.crowded_out.insert(id);
     }
 
     pub(super) fn is_crowded_out(&self, id: EntryId) -> bool {
-        self.crowded_out.contains(&id)
+        self.marks.crowded_out.contains(&id)
     }
 
     /// Returns whether a node may have accepted the entry.
     pub(super) fn may_have_happened(&self, id: EntryId) -> bool {
-        self.doubted.contains(&id) || self.is_flying(id)
+        self.marks.in_doubt.contains(&id) || self.is_in_flight(id)
     }
 
-    pub(super) fn is_flying(&self, id: EntryId) -> bool {
-        self.flying.iter().any(|(_, flying)| *flying == id)
+    pub(super) fn is_in_flight(&self, id: EntryId) -> bool {
+        self.in_flight.iter().any(|(_, sent)| *sent == id)
     }
 
     /// Drops an entry that needs no further attempt.
     pub(super) fn forget(&mut self, id: EntryId) {
-        self.doubted.remove(&id);
-        self.stalled.remove(&id);
-        self.online.remove(&id);
+        self.marks.in_doubt.remove(&id);
+        self.stalled.all.remove(&id);
+        self.marks.online.remove(&id);
         self.withdraw(id);
     }
 
-    /// Stops sending an entry until it `may_go` again. It stays in doubt if it was.
+    /// Stops sending an entry until the next `mark_ready`. It stays in doubt if it was.
     pub(super) fn withdraw(&mut self, id: EntryId) {
         self.ready.remove(&id);
-        self.passed.remove(&id);
-        self.reading.remove(&id);
-        self.crowded_out.remove(&id);
-        self.flying.retain(|(_, flying)| *flying != id);
+        self.stalled.ready.remove(&id);
+        self.marks.reading.remove(&id);
+        self.marks.crowded_out.remove(&id);
+        self.in_flight.retain(|(_, sent)| *sent != id);
         self.failures.retain(|failures| failures.id != id);
     }
 
@@ -239,4 +268,4 @@ impl Delivery {
 
 /// Most writes in flight at once. A node accepts at most 64 gaps in one actor's events on an
 /// object, and writes that arrive out of order make gaps.
-const FLYING_MAX: usize = 32;
+const IN_FLIGHT_MAX: usize = 32;

@@ -1,9 +1,9 @@
 //! Dropped keyspaces: held collections continue in the *successor*, the next keyspace with the same
 //! name.
 //!
-//! Rule: an operation for the old keyspace never reaches its successor
-//! (docs/design/data-model.md#keyspaces). Writes that had not arrived are given up, and the
-//! application gets their values from the outbox.
+//! Rule: an operation for the old keyspace never reaches its successor, because its writer saw
+//! other data (docs/design/data-model.md#keyspaces). Writes that had not arrived are given up, and
+//! the application gets their values from the outbox.
 
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::error::RequestError;
@@ -16,7 +16,7 @@ use super::{Collection, Effect, EntryId, Replica};
 impl Replica {
     /// Stores the settings of a keyspace. If its name belonged to another keyspace before, that one
     /// was dropped.
-    pub(super) fn know(&mut self, info: KeyspaceInfo, out: &mut Vec<Effect>) {
+    pub(super) fn on_keyspace(&mut self, info: KeyspaceInfo, out: &mut Vec<Effect>) {
         let id = info.id;
         let before = self.keyspaces.iter().find(|known| known.name == info.name && known.id != id);
         let before = before.map(|known| known.id);
@@ -50,12 +50,11 @@ impl Replica {
     /// Gives up all writes to a keyspace, except those in flight: the node's response will decide
     /// about them.
     fn give_up_all(&mut self, keyspace: KeyspaceId, out: &mut Vec<Effect>) {
-        let is_there = |id: &EntryId| {
-            let is_in =
-                self.outbox.entry(*id).is_some_and(|entry| entry.place.keyspace == keyspace);
-            is_in && !self.delivery.is_flying(*id)
-        };
-        let open: Vec<EntryId> = self.outbox.open().filter(is_there).collect();
+        let mut open: Vec<EntryId> = self.outbox.open().collect();
+        open.retain(|id| {
+            self.outbox.entry(*id).is_some_and(|entry| entry.place.keyspace == keyspace)
+                && !self.delivery.is_in_flight(*id)
+        });
         for id in open {
             self.refused(id, RequestError::KeyspaceGone { id: keyspace }, out);
         }

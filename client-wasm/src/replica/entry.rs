@@ -1,4 +1,20 @@
 //! An entry of the outbox, as it is stored.
+//!
+//! ```text
+//!                  a session binds it          acknowledged
+//! write --> Waiting ----------------> Bound ----------------> leaves the outbox
+//!            |   ^                    | | |                        ^
+//!            |   +--------------------+ | | the key is crowded     | acknowledged
+//!            |     no node has it, and  | +---------------> Sessionless
+//!            |     it must be bound anew|                          |
+//!            v                          v                          |
+//!            +-----------------------> Failed <--------------------+
+//!                       refused, or its outcome cannot be found out
+//! ```
+//!
+//! A `Failed` entry stays until the application retries or discards it. Whether an entry is in
+//! flight is not stored (`delivery`), so after a reload any `Bound` or `Sessionless` entry may have
+//! been sent, unless it `is_unstored`.
 
 use serde::{Deserialize, Serialize};
 use shoal_client::session::BoundOperation;
@@ -21,7 +37,7 @@ use super::seen::Seen;
 pub(super) struct Entry {
     pub(super) place: Place,
     pub(super) operation: Operation,
-    /// Date of the moment of writing, greater than all dates that the writer had read.
+    /// The timestamp of the moment of writing, greater than all that the writer had read.
     pub(super) hlc: Hlc,
     /// The server's state that the writer had read.
     pub(super) seen: Seen,
@@ -29,23 +45,23 @@ pub(super) struct Entry {
     /// place have seen them, too.
     pub(super) acked: Seen,
     pub(super) stage: Stage,
-    /// `None` unless the entry writes a document.
+    /// `None` unless the entry may have to read its key from a node (`documents`).
     pub(super) reads: Option<Reads>,
-    /// The fields in which the entry also replaces older content, if it is delivered as an offline
-    /// write.
+    /// For an offline write (`documents`): the fields that it changes. In these it also replaces
+    /// older content that its writer had not seen.
     pub(super) changes: Vec<Path>,
-    /// The removal of that content, and of the session's expired additions. `seen` has its proof
-    /// once the entry has read.
+    /// A delta that removes that older content, and the session's expired additions. `seen` has its
+    /// proof once the entry has read.
     pub(super) overtaken: Object,
     /// The local writes that get the entry's outcome.
     pub(super) writes: Vec<WriteId>,
-    /// The name outlives the id in `place` if the keyspace is dropped.
+    /// The name of the keyspace, which outlives the id in `place` if the keyspace is dropped.
     pub(super) keyspace: KeyspaceName,
-    /// Whether nodes have refused every attempt, the last one for a quota. So a reload does not put
-    /// the entry in doubt, and it outlives its session. The next attempt waits until this is
-    /// durably false.
+    /// Whether no node has stored the entry: nodes have refused every attempt, the last one for a
+    /// storage quota. Such an entry can wait for long, and must not become `Uncertain` by a reload
+    /// or the end of its session. The next attempt waits until this is durably false.
     pub(super) is_unstored: bool,
-    /// As in `LocalWrite`.
+    /// The regions that must acknowledge the write; `None` for the keyspace's setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) level: Option<Level>,
 }
@@ -59,7 +75,8 @@ pub(super) enum Stage {
     Bound(BoundOperation),
     /// Given up, and kept for the application.
     Failed(Failure),
-    /// Its key is crowded, so a node must mint it; it may have been sent.
+    /// Its key is crowded, so it is sent as an operation, and a node makes the delta. It may have
+    /// been sent.
     Sessionless,
 }
 
@@ -83,6 +100,7 @@ impl Entry {
         }
     }
 
+    /// Returns the delta that the entry would have if it were bound now.
     pub(super) fn preview(&self, before: &Object) -> Result<Object, BindError> {
         if self.seen.object == Object::default() {
             return self.preview_on(before);
@@ -98,8 +116,9 @@ impl Entry {
         Ok(delta)
     }
 
-    /// Lets the entry's read alone decide which fields have expired. They may have been prolonged
-    /// since they were `seen`.
+    /// Removes from `seen` the expiry times of the fields that the operation changes, if the entry
+    /// has read its key. Another writer may have extended them, so only that read says what has
+    /// expired.
     pub(super) fn forget_lifetimes(&self, seen: &mut Object) {
         if self.reads.is_some_and(|reads| reads.count > 0) {
             seen.merge_into(&Object::of_context(seen.lifetime_dots(&self.operation)));
@@ -125,7 +144,19 @@ impl Entry {
         matches!(self.stage, Stage::Sessionless)
     }
 
-    pub(super) fn is_unread(&self) -> bool {
+    /// Returns whether the entry is at a stage in which it is sent as a write.
+    pub(super) const fn is_sendable(&self) -> bool {
+        self.is_bound() || self.is_sessionless()
+    }
+
+    /// Returns whether the operation deletes or replaces a whole document.
+    pub(super) fn replaces_object(&self) -> bool {
+        matches!(self.operation, Operation::Delete)
+            || matches!(&self.operation, Operation::Patch(patch) if patch.is_whole())
+    }
+
+    /// Returns whether the entry must read its key from a node before it is bound.
+    pub(super) fn needs_read(&self) -> bool {
         self.reads.is_some_and(|reads| reads.is_due)
     }
 

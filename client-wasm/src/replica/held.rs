@@ -2,11 +2,11 @@
 //! complete each collection is.
 //!
 //! Shape: a row is the merge of all states and acknowledged deltas of one key that reached this
-//! replica. A row that comes only from the replica's own writes lacks what others wrote. It is not
-//! *told*, and counts as the key's state only when a listing has covered it. Rows stay encoded
-//! (`pages`) until a write or a merge needs them. Objects that the application read one by one,
-//! from collections that are not held, are kept apart: they only serve later writes that replace
-//! them.
+//! replica. A row that comes only from the replica's own writes lacks what others wrote. It counts
+//! as the key's state only when a *listing* (a subscription's first pass over all keys) has covered
+//! it. Rows stay encoded (`pages`) until a write or a merge needs them. Objects that the
+//! application read one by one, from collections that are not held, are kept apart: they only serve
+//! later writes that replace them.
 //! Invariant: a key is reported as absent only if a listing has covered it, or if a node has sent
 //! the key's empty state.
 
@@ -128,12 +128,12 @@ impl Held {
     /// Returns whether this replica knows the server's state at `place`, which may be that the key
     /// is absent.
     pub(super) fn knows(&self, place: &Place) -> bool {
-        self.is_listed(place) || self.is_told(place) == Some(true)
+        self.is_listed(place) || self.is_from_node(place) == Some(true)
     }
 
     /// Returns whether a node has sent the state of a key; `None` if it has no row.
-    pub(super) fn is_told(&self, place: &Place) -> Option<bool> {
-        self.pages.get(place).map(|(_, proofs)| proofs.last() != Some(&UNTOLD))
+    pub(super) fn is_from_node(&self, place: &Place) -> Option<bool> {
+        self.pages.get(place).map(|(_, proofs)| proofs.last() != Some(&OWN_WRITES_ONLY))
     }
 
     /// Returns the keys of a collection that a node has sent, or has acknowledged a write to.
@@ -182,10 +182,12 @@ impl Held {
         horizon: Day,
     ) {
         let is_held = self.holds(place);
+        // The common case of a listing: the key is new here, or unchanged.
         if is_held && self.pages.get(place).is_none_or(|(known, _)| known == object) {
             return self.store(place, object, &proof.0, VERBATIM);
         }
         let Ok(object) = Object::decode_shared(object) else { return };
+        // A single read of a key that is not held. It is kept for a write that replaces it.
         if !is_held && self.seen(place).is_none() {
             if self.fetched.len() >= FETCHED_MAX {
                 self.fetched.remove(0);
@@ -212,8 +214,11 @@ impl Held {
         if self.holds(place) {
             let mut seen = self.row(place).unwrap_or_default();
             merge(&mut seen);
-            let kind =
-                if horizon.is_some() || self.is_told(place) == Some(true) { TOLD } else { UNTOLD };
+            let kind = if horizon.is_some() || self.is_from_node(place) == Some(true) {
+                MERGED
+            } else {
+                OWN_WRITES_ONLY
+            };
             self.store(place, &seen.object.encode(), &codec::encode(&seen.proofs), kind);
         } else if let Some((_, seen)) = self.fetched.iter_mut().find(|(known, _)| known == place) {
             merge(seen);
@@ -230,6 +235,7 @@ impl Held {
     /// Replaces the context of the latest write to a place.
     pub(super) fn set_written(&mut self, place: &Place, context: Option<&EncodedContext>) {
         let known = self.written.iter().position(|(known, _)| known == place);
+        // Remove the previous context of this key, or else the oldest one if the list is full.
         if known.is_some() || self.written.len() > WRITTEN_MAX {
             self.written.remove(known.unwrap_or(0));
         }
@@ -271,16 +277,19 @@ impl Held {
     }
 }
 
-/// The last byte of a row: it has only this replica's own writes, and `Proofs`.
-const UNTOLD: u8 = 0;
+/// The last byte of a row tells its kind. This one has only this replica's own writes, and
+/// `Proofs`.
+const OWN_WRITES_ONLY: u8 = 0;
 /// The row includes a state from a node, and has `Proofs`.
-const TOLD: u8 = 1;
+const MERGED: u8 = 1;
 /// The row is one state from a node, and has the sealed context of that state.
 const VERBATIM: u8 = 2;
 
 /// Most objects kept from collections that are not held: as many as a large page reads.
 const FETCHED_MAX: usize = 1_000;
-/// Keys whose latest write is remembered. Each can cost a read after a listing. Guess.
+/// Keys whose latest write is remembered. Guess: with more, a listing can be followed by more
+/// single reads. With fewer, a read in another region can miss more of this replica's writes.
 const WRITTEN_MAX: usize = 256;
-/// Pause before another subscription. Guess.
+/// Pause before another subscription. Guess: a shorter one adds load to a node that is failing, and
+/// a longer one leaves the page out of date.
 const WATCH_PAUSE: Duration = Duration::from_secs(1);

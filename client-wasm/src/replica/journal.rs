@@ -1,9 +1,9 @@
 //! The journal: the changes that are not durable yet, and the effects that must wait until they
 //! are.
 //!
-//! Shape: there is one commit at a time. Later changes go into the next one, which writes the state
-//! that each changed record has then. So a burst of changes needs few commits. A crash leaves the
-//! state after one of them, in which rows, outbox and session fit together.
+//! There is one commit at a time. Later changes go into the next one, which writes the state that
+//! each changed record has then. So a burst of changes needs few commits. A crash leaves the state
+//! after one of them, in which rows, outbox and session fit together.
 
 use std::time::Duration;
 
@@ -41,10 +41,12 @@ pub struct StoredRecord {
     pub value: Option<Blob>,
 }
 
-/// Identifies a record by its content.
+/// Names a record of the store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Record {
+    /// The version of the store's format.
     Format,
+    /// The session (`StoredIdentity`).
     Identity,
     Keyspace(KeyspaceId),
     Collection(Collection),
@@ -76,9 +78,9 @@ impl Record {
     }
 }
 
-/// Changes, and the effects that wait until they are durable.
+/// The changes of one commit, and the effects that wait until they are durable.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Promises {
+pub(super) struct Batch {
     pub(super) records: SortedSet<Record>,
     /// Outcomes to report then: that a write is durable, or was given up.
     pub(super) outcomes: Vec<(WriteId, Outcome)>,
@@ -91,8 +93,11 @@ pub(super) struct Promises {
 
 #[derive(Debug, Default)]
 pub(super) struct Journal {
-    pub(super) next: Promises,
-    current: Option<Promises>,
+    /// Collects the changes for the next commit.
+    pub(super) next: Batch,
+    /// The commit that is running.
+    current: Option<Batch>,
+    /// The end of the pause after a failed commit.
     not_before: Option<Instant>,
 }
 
@@ -114,7 +119,7 @@ impl Journal {
     }
 
     /// Ends a successful commit. Returns the effects that have waited for it.
-    pub(super) fn committed(&mut self) -> Promises {
+    pub(super) fn committed(&mut self) -> Batch {
         self.current.take().unwrap_or_default()
     }
 
@@ -136,5 +141,6 @@ impl Journal {
     }
 }
 
-/// Pause after a failed commit. The usual reason is full storage. Guess.
+/// Pause after a failed commit. The usual reason is full storage. Guess: a shorter pause repeats a
+/// large commit in vain, and a longer one holds up all writes after space was freed.
 const COMMIT_PAUSE: Duration = Duration::from_secs(1);

@@ -1,9 +1,13 @@
 //! The session that binds this replica's operations, and the check that the store is not an older
 //! copy.
 //!
-//! Rule: a session must never use a dot twice. So before a bound operation is sent, the host also
-//! stores the session's last dot outside of the database (`Witness`). If the store is behind the
-//! witness, the store was rolled back or copied, and the replica gives up its session.
+//! A session must never *mint* (use) a dot twice, because nodes would take the second write for a
+//! repetition of the first. But a browser's profile can be restored from a backup, and the stored
+//! session would then continue at an old dot. So before a bound operation is sent, the host also
+//! stores the session's last dot outside of the database. That record is the *witness*. If the
+//! store is behind the witness, the store was rolled back or copied, and the replica gives up its
+//! session.
+//!
 //! Limit: the check fails if store and witness were rolled back or copied together. Then the
 //! replica notices the problem only when a node sends an object with a later dot of its session.
 //! Until then it may use dots twice.
@@ -44,13 +48,15 @@ pub(super) struct StoredIdentity {
     last_entry: EntryId,
 }
 
+/// The session, the state of its witness, and the correction of the browser's clock.
 #[derive(Debug, Default)]
 pub(super) struct Minter {
     pub(super) session: Option<Session>,
     /// The region of the connection.
     pub(super) region: String,
-    /// Whether an addition needs a new session.
-    is_full: bool,
+    /// Whether the session has refused to bind an operation that a new session could bind.
+    needs_renewal: bool,
+    /// The session that the last witness names.
     witnessed: Option<Actor>,
     /// The outbox entry in the last witness.
     pub(super) last_entry: EntryId,
@@ -67,9 +73,13 @@ impl Minter {
     ) -> (Self, Option<EntryId>) {
         let session = stored.session.map(StoredSession::reopen);
         let is_current = match (&session, witness) {
+            // The usual case. The store may be ahead, because the witness is written after the
+            // commit.
             (Some(session), Some(witness)) if session.grant().actor == witness.actor => {
                 session.last_dot() >= witness.dot
             }
+            // The stored session has sent nothing yet, or there is none. Then the witness must
+            // still be the one that the store knows of.
             (Some(_) | None, _) => witness.map(|witness| witness.actor) == stored.witnessed,
         };
         let session = session.filter(|_| is_current);
@@ -78,11 +88,12 @@ impl Minter {
         let minter = Self {
             session,
             region: String::new(),
-            is_full: false,
+            needs_renewal: false,
             witnessed,
             last_entry,
             correction_ms: stored.correction_ms,
         };
+        // If the witness is gone, any entry may have been sent.
         let sent_through = witness.map_or(EntryId(u64::MAX), |witness| witness.entry);
         (minter, (!is_current).then_some(sent_through))
     }
@@ -102,12 +113,12 @@ impl Minter {
         WallTime(wall.0.saturating_add_signed(self.correction_ms))
     }
 
-    /// Notes that a node's time was `told` when the browser's clock showed `own`. Returns whether
+    /// Notes that a node's time was `node` when the browser's clock showed `own`. Returns whether
     /// the correction has changed.
-    pub(super) const fn correct(&mut self, own: WallTime, told: WallTime) -> bool {
-        let is_wrong = self.time(own).0.abs_diff(told.0) > TOLERATED_MS;
+    pub(super) const fn correct_clock(&mut self, own: WallTime, node: WallTime) -> bool {
+        let is_wrong = self.time(own).0.abs_diff(node.0) > TOLERATED_MS;
         if is_wrong {
-            self.correction_ms = told.0.wrapping_sub(own.0).cast_signed();
+            self.correction_ms = node.0.wrapping_sub(own.0).cast_signed();
         }
         is_wrong
     }
@@ -118,7 +129,7 @@ impl Minter {
 
     /// Returns whether there is a session that may still bind.
     pub(super) fn may_bind(&self, wall: WallTime) -> bool {
-        !self.is_full && self.is_live(wall)
+        !self.needs_renewal && self.is_live(wall)
     }
 
     /// Returns whether there is a session that has not expired.
@@ -129,18 +140,18 @@ impl Minter {
     /// Starts to use a new session.
     pub(super) fn adopt(&mut self, grant: SessionGrant) {
         self.session = Some(Session::new(grant));
-        self.is_full = false;
+        self.needs_renewal = false;
     }
 
     /// Gives up the session.
-    pub(super) fn renounce(&mut self) {
+    pub(super) fn drop_session(&mut self) {
         self.session = None;
-        self.is_full = false;
+        self.needs_renewal = false;
     }
 
     /// Returns whether `context` has dots of this session that this replica never minted. Then a
     /// copy of the replica uses the same session.
-    pub(super) fn is_doubled_in(&self, context: &Context) -> bool {
+    pub(super) fn is_used_by_copy(&self, context: &Context) -> bool {
         self.session
             .as_ref()
             .is_some_and(|session| context.max(session.grant().actor) > session.last_dot())
@@ -156,13 +167,18 @@ impl Minter {
     ) -> Result<BoundOperation, BindError> {
         let Some(session) = &mut self.session else { return Err(BindError::SessionOver) };
         session.set_region(&self.region);
-        let mut apart = (entry.seen != Seen::default()).then(|| before.clone());
-        if let Some(seen) = &mut apart {
+
+        // The operation has seen the earlier entries, and its own part of the server's state. That
+        // part goes into a copy, because the caller uses `before` for the next entry, too.
+        let mut copy = (entry.seen != Seen::default()).then(|| before.clone());
+        if let Some(seen) = &mut copy {
             seen.merge(&entry.seen);
         }
-        let seen = apart.as_mut().unwrap_or(before);
+        let seen = copy.as_mut().unwrap_or(before);
         seen.drop_unproven(session.grant().actor);
         entry.forget_lifetimes(&mut seen.object);
+
+        // `Observed` owns its object, which is lent to it to save a copy.
         let observed =
             Observed { object: std::mem::take(&mut seen.object), contexts: seen.proofs.sealed() };
         let Entry { place, operation, hlc, .. } = entry;
@@ -175,19 +191,21 @@ impl Minter {
             quorum: None,
             level: entry.level,
         };
-        // Between concurrent values, the time of writing decides, not the time of binding. But a
-        // date in the future is from a clock that was set wrongly, and a node would refuse it.
-        // Later writes must follow the new date.
-        let plausible =
-            |hlc: Hlc| if hlc.is_implausible(wall) { Hlc::default().next(wall) } else { hlc };
-        let hlc = plausible(*hlc).max(plausible(observed.object.hlc_before(operation)));
+
+        // Between concurrent values, the time of writing decides, not the time of binding. An
+        // earlier entry may have got a new timestamp here, and this one must not fall behind it.
+        let hlc_before = observed.object.hlc_before(operation);
+        let hlc = plausible(*hlc, wall).max(plausible(hlc_before, wall));
         let bound = session.bind_at(hlc.wall(), hlc, &intent);
         seen.object = observed.object;
-        self.is_full |= bound == Err(BindError::SessionOver);
+        self.needs_renewal |= bound == Err(BindError::SessionOver);
         let mut bound = bound?;
+
+        // An offline write also removes the older content that its read has found.
         let mut delta = delta(&bound);
         delta.merge_into(&entry.overtaken);
         bound.delta = delta.encode();
+
         // The replica's own state counts as a read.
         bound.has_read = matches!(operation, Operation::Patch(_));
         // A delta that speaks only of its own session needs no proof.
@@ -234,6 +252,13 @@ impl Minter {
     }
 }
 
+/// Returns `hlc`, or the present time if `hlc` is too far in the future. It then comes from a clock
+/// that was set wrongly, and a node would refuse it.
+fn plausible(hlc: Hlc, wall: WallTime) -> Hlc {
+    if hlc.is_implausible(wall) { Hlc::default().next(wall) } else { hlc }
+}
+
 /// Largest error of the browser's clock that is not corrected, in ms. Guess: a node's message takes
-/// less time.
+/// less time. With a smaller value, network delay would be taken for an error. With a larger one, a
+/// wrong clock would decide more conflicts.
 const TOLERATED_MS: u64 = 1_000;

@@ -1,12 +1,16 @@
 //! The outbox: local writes that no node has acknowledged, in the order in which they were written.
 //!
-//! Shape: an entry waits as an operation, together with the state that it had seen. When a session
-//! can send it, it is bound: its bytes are fixed. An entry that was given up no longer shows in any
-//! view, but stays until the application discards it.
-//! Each place has a queue of open entries and an *overlay*, the joint effect of these entries on
-//! the place. Waiting entries take part in it with a preview, under an actor that never leaves this
-//! replica.
-//! Invariant: an operation has seen every open operation before it in its queue.
+//! This file is the data structure. `entry` draws the stages of an entry, and `writing`, `sending`
+//! and `responses` move entries through them.
+//!
+//! An entry is *open* until it is acknowledged or given up. Each key has a queue of its open
+//! entries and an *overlay*: their joint effect, which reads merge into the server's state. A bound
+//! entry adds its delta to the overlay. Any other has no delta yet, and adds a *preview*: the delta
+//! that it would have under the actor `PREVIEW`, which never leaves this replica.
+//!
+//! Invariant: an operation has seen every operation before it in its queue. Otherwise two puts of
+//! one page would become siblings. So an entry that leaves the queue hands its delta on to the next
+//! one that is not bound yet (`Entry::acked`).
 
 use serde::{Deserialize, Serialize};
 use shoal_client::session::BoundOperation;
@@ -28,42 +32,34 @@ use super::{OUTBOX_BYTES_MAX, OUTBOX_COUNT_MAX, WriteError, WriteId};
 #[serde(transparent)]
 pub struct EntryId(pub u64);
 
-/// Binds an operation under the actor of previews.
-pub(super) fn preview(
-    operation: &Operation,
-    hlc: Hlc,
-    observed: &Object,
-) -> Result<Object, BindError> {
-    let prev = observed.context().max(PREVIEW);
-    let dot = Dot { actor: PREVIEW, n: prev + operation.dots_count() };
-    bind(operation, &Mint { dot, prev, hlc, total: None }, observed)
-}
-
-/// Decodes the delta of a bound operation.
-pub(super) fn delta(bound: &BoundOperation) -> Object {
-    let Ok(delta) = Object::decode_shared(&bound.delta) else {
-        unreachable!("the delta was made here, or checked when it was loaded")
-    };
-    delta
+impl EntryId {
+    /// Below the id of every entry.
+    pub(super) const NONE: Self = Self(0);
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
+    /// All entries. The other collections are indexes of this one.
     entries: SortedMap<EntryId, Entry>,
     queues: SortedMap<Place, Queue>,
+    /// The entries at `Stage::Waiting`.
     waiting: SortedSet<EntryId>,
     /// Waiting entries that may be ready to be bound: all of them when a connection begins; later
     /// the first one of a place, whenever an earlier entry of that place is bound or leaves the
     /// queue.
     due: SortedSet<EntryId>,
+    /// The entries at `Stage::Failed`.
     failed: SortedSet<EntryId>,
+    /// The encoded size of all entries.
     bytes_count: usize,
+    /// The greatest id that was used.
     last: EntryId,
     /// How often an entry was looked up. Tests limit this work.
     #[cfg(test)]
     pub(super) looks_count: std::cell::Cell<usize>,
 }
 
+/// The open entries of one key.
 #[derive(Debug, Default)]
 struct Queue {
     open: SortedSet<EntryId>,
@@ -71,21 +67,197 @@ struct Queue {
     /// Entries that left the queue since it was last empty. A bound entry that has to be bound
     /// again must have seen those before it.
     acked: Vec<(EntryId, Seen)>,
-    /// The server's state from before the first entry was sent without a session.
+    /// The server's state from before the first entry was sent without a session; see
+    /// `Replica::freeze`.
     frozen: Option<Seen>,
 }
 
 /// Result of taking an entry out of its queue.
 #[derive(Debug, Default)]
-pub(super) struct Left {
+pub(super) struct Dequeued {
     /// The local writes that get the entry's outcome.
     pub(super) writes: Vec<WriteId>,
     /// The next entry of the place that is not bound. It now contains the writes acknowledged
     /// before it, so it must be stored again.
-    pub(super) heir: Option<EntryId>,
+    pub(super) next_unbound: Option<EntryId>,
 }
 
+// The life of an entry.
 impl Outbox {
+    /// Adds an entry, or combines it with the last one of its key. A retry takes the place of
+    /// another entry, so the limits do not apply to it.
+    pub(super) fn push(&mut self, entry: Entry, is_retry: bool) -> Result<EntryId, WriteError> {
+        // Only an entry that still waits can be combined, because the bytes of a bound one are
+        // fixed.
+        let last = self.queues.get(&entry.place).and_then(|queue| queue.open.last().copied());
+        let last_waiting = last.filter(|id| self.waiting.contains(id));
+        let next = EntryId(self.last.0 + 1);
+        let (id, entry) = if let Some(id) = last_waiting
+            && let Some(both) = self.combine(id, &entry)
+        {
+            (id, both)
+        } else {
+            (next, entry)
+        };
+
+        // Check the limits before anything changes.
+        let before = self.entries.get(&id).map_or(0, Entry::bytes_count);
+        let bytes_count = self.bytes_count - before + entry.bytes_count();
+        if self.entries.len() >= OUTBOX_COUNT_MAX && id == next && !is_retry {
+            return Err(WriteError::OutboxFull { limit: "count", max: OUTBOX_COUNT_MAX });
+        }
+        if bytes_count > OUTBOX_BYTES_MAX && !is_retry {
+            return Err(WriteError::OutboxFull { limit: "bytes", max: OUTBOX_BYTES_MAX });
+        }
+
+        self.bytes_count = bytes_count;
+        self.last = self.last.max(id);
+        self.waiting.insert(id);
+        // Behind a waiting entry, this one becomes due when that one is bound.
+        if last_waiting.is_none() {
+            self.due.insert(id);
+        }
+
+        // Make the entry visible to reads of its key. A new entry adds to the overlay. A combined
+        // one has changed its preview, so the overlay is computed again.
+        let place = entry.place.clone();
+        let queue = self.queues.or_default(&place);
+        let is_new = queue.open.insert(id);
+        if is_new {
+            let effect = entry.effect(&queue.overlay).unwrap_or_default();
+            queue.overlay.merge_into(&effect);
+        }
+        self.entries.insert(id, entry);
+        if !is_new {
+            self.refresh(&place);
+        }
+        Ok(id)
+    }
+
+    /// Returns one entry with the effect of the entry `id` followed by `later`, if there is one.
+    fn combine(&self, id: EntryId, later: &Entry) -> Option<Entry> {
+        let earlier = self.entries.get(&id)?;
+        let is_sent_alike = earlier.level == later.level
+            && earlier.reads == later.reads
+            && earlier.changes == later.changes;
+        if !is_sent_alike || earlier.writes.len() >= COMBINED_MAX {
+            return None;
+        }
+
+        let operation = combined(&earlier.operation, &later.operation)?;
+        let mut seen = earlier.seen.clone();
+        seen.merge(&later.seen);
+        let mut writes = earlier.writes.clone();
+        writes.extend_from_slice(&later.writes);
+        Some(Entry {
+            operation,
+            seen,
+            writes,
+            acked: earlier.acked.clone(),
+            overtaken: earlier.overtaken.clone(),
+            ..later.clone()
+        })
+    }
+
+    /// Takes the next entry that may be ready to be bound.
+    pub(super) fn next_due(&mut self) -> Option<EntryId> {
+        self.due.pop_first()
+    }
+
+    /// Considers every waiting entry again, because a connection begins. Writes of documents that
+    /// the last connection has not sent are offline writes now, and need a read.
+    pub(super) fn connected(&mut self) {
+        self.due = self.waiting.clone();
+        for (_, entry) in self.entries.iter_mut() {
+            if let (Stage::Waiting, Some(reads)) = (&entry.stage, &mut entry.reads) {
+                reads.is_due |= reads.count == 0 && !entry.changes.is_empty();
+            }
+        }
+    }
+
+    /// Marks an entry as bound. The next waiting entry of its key becomes due.
+    pub(super) fn bound(&mut self, id: EntryId, bound: BoundOperation) {
+        self.waiting.remove(&id);
+        let next = self.waiting_from(id, &bound.place);
+        self.due.extend(next);
+        self.set_stage(id, Stage::Bound(bound));
+    }
+
+    /// Returns the first waiting entry of a place, beginning at `id`.
+    fn waiting_from(&self, id: EntryId, place: &Place) -> Option<EntryId> {
+        self.queues.get(place)?.open.starting_at(&id).find(|id| self.waiting.contains(id)).copied()
+    }
+
+    /// Removes an entry that a node has acknowledged as `delta`, with the sealed context `proof`.
+    pub(super) fn acked(
+        &mut self,
+        id: EntryId,
+        delta: &Object,
+        proof: &EncodedContext,
+    ) -> Dequeued {
+        let Some(entry) = self.discard(id) else { return Dequeued::default() };
+        let mut acked = entry.acked;
+        acked.proofs.join(&entry.seen.proofs);
+        acked.proofs.add(delta.context(), proof);
+        acked.object.merge_into(delta);
+        self.dequeue(id, &entry.place, &acked, entry.writes)
+    }
+
+    /// Gives an entry up: it leaves every view, and stays in the outbox for the application.
+    pub(super) fn fail(&mut self, id: EntryId, failure: Failure) -> Dequeued {
+        self.set_stage(id, Stage::Failed(failure));
+        self.failed.insert(id);
+        let Some(entry) = self.entries.get(&id).cloned() else { return Dequeued::default() };
+        let dequeued = self.dequeue(id, &entry.place, &entry.acked, entry.writes);
+        self.refresh(&entry.place);
+        dequeued
+    }
+
+    /// Removes an entry.
+    pub(super) fn discard(&mut self, id: EntryId) -> Option<Entry> {
+        let entry = self.entries.remove(&id)?;
+        self.failed.remove(&id);
+        self.bytes_count -= entry.bytes_count();
+        Some(entry)
+    }
+
+    /// Takes `id` out of its queue. `acked` has the acknowledged writes up to and including it,
+    /// which the later entries of the key have seen.
+    fn dequeue(
+        &mut self,
+        id: EntryId,
+        place: &Place,
+        acked: &Seen,
+        writes: Vec<WriteId>,
+    ) -> Dequeued {
+        self.waiting.remove(&id);
+        self.due.remove(&id);
+        let Some(queue) = self.queues.get_mut(place) else {
+            return Dequeued { writes, next_unbound: None };
+        };
+        queue.open.remove(&id);
+        queue.frozen = None;
+
+        // The next entry that is not bound may have waited for this one.
+        let next_unbound = queue
+            .open
+            .starting_at(&id)
+            .copied()
+            .find(|later| self.entries.get(later).is_some_and(|entry| !entry.is_bound()));
+        self.due.extend(next_unbound.filter(|next| self.waiting.contains(next)));
+
+        // Bound entries have these writes in their bytes, and need them again only if they are
+        // unbound. The queue keeps them for that.
+        queue.acked.push((id, acked.clone()));
+        if queue.open.is_empty() {
+            self.queues.remove(place);
+        }
+        if let Some(next) = next_unbound {
+            self.modify(next, |entry| entry.acked.merge(acked));
+        }
+        Dequeued { writes, next_unbound }
+    }
+
     /// Restores the outbox from stored entries. New entries get ids above `last`.
     pub(super) fn load(entries: SortedMap<EntryId, Entry>, last: EntryId) -> Self {
         let last = entries.last().map_or(last, |(id, _)| last.max(*id));
@@ -105,6 +277,57 @@ impl Outbox {
         outbox.refresh_all();
         outbox
     }
+}
+
+// Overlays and look-ups.
+impl Outbox {
+    /// Computes the overlay of `place` again.
+    pub(super) fn refresh(&mut self, place: &Place) {
+        let Some(queue) = self.queues.get(place) else { return };
+        let mut overlay = Seen::default();
+        for id in queue.open.iter() {
+            self.add_effect(*id, &mut overlay);
+        }
+        if let Some(queue) = self.queues.get_mut(place) {
+            queue.overlay = overlay.object;
+        }
+    }
+
+    pub(super) fn refresh_all(&mut self) {
+        for place in self.queues.keys().cloned().collect::<Vec<_>>() {
+            self.refresh(&place);
+        }
+    }
+
+    /// Adds the effect of an entry to `seen`.
+    fn add_effect(&self, id: EntryId, seen: &mut Seen) {
+        let Some(entry) = self.entries.get(&id) else { return };
+        seen.merge(&entry.acked);
+        seen.proofs.join(&entry.seen.proofs);
+        let effect = entry.effect(&seen.object).unwrap_or_default();
+        seen.object.merge_into(&effect);
+    }
+
+    /// Returns the joint effect of the entries before `id` on its place.
+    pub(super) fn before(&self, id: EntryId) -> Seen {
+        let mut before = Seen::default();
+        for earlier in self.earlier(id) {
+            self.add_effect(earlier, &mut before);
+        }
+        before
+    }
+
+    fn earlier(&self, id: EntryId) -> impl Iterator<Item = EntryId> {
+        let queue = self.entries.get(&id).and_then(|entry| self.queues.get(&entry.place));
+        queue
+            .into_iter()
+            .flat_map(move |queue| queue.open.iter().copied().take_while(move |open| *open < id))
+    }
+
+    /// Returns whether an open entry before `id` on its place meets `condition`.
+    pub(super) fn has_before(&self, id: EntryId, condition: fn(&Entry) -> bool) -> bool {
+        self.earlier(id).filter_map(|id| self.entries.get(&id)).any(condition)
+    }
 
     pub(super) fn last(&self) -> EntryId {
         self.last
@@ -123,22 +346,6 @@ impl Outbox {
     /// Returns whether an entry waits to be bound.
     pub(super) fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
-    }
-
-    /// Takes the next entry that may be ready to be bound.
-    pub(super) fn next_due(&mut self) -> Option<EntryId> {
-        self.due.pop_first()
-    }
-
-    /// Considers every waiting entry again, because a connection begins. Those that the last one
-    /// has not sent are offline writes now.
-    pub(super) fn connected(&mut self) {
-        self.due = self.waiting.clone();
-        for (_, entry) in self.entries.iter_mut() {
-            if let (Stage::Waiting, Some(reads)) = (&entry.stage, &mut entry.reads) {
-                reads.is_due |= reads.count == 0 && !entry.changes.is_empty();
-            }
-        }
     }
 
     /// Returns the entries that were given up.
@@ -189,76 +396,10 @@ impl Outbox {
         let nothing = Object::default();
         entry.preview(self.overlay(&entry.place).unwrap_or(&nothing))
     }
+}
 
-    /// Adds an entry. If the last entry of its place still waits and has the same kind of
-    /// operation, the two are combined. A retry takes the place of another entry, so the limits do
-    /// not apply to it.
-    pub(super) fn push(&mut self, entry: Entry, is_retry: bool) -> Result<EntryId, WriteError> {
-        // Combine the entry with the last one of its key, if that one is not bound yet.
-        let last = self.queues.get(&entry.place).and_then(|queue| queue.open.last().copied());
-        let waits = last.filter(|id| self.waiting.contains(id));
-        let combined = waits.and_then(|id| {
-            let earlier =
-                self.entries.get(&id).filter(|earlier| earlier.writes.len() < COMBINED_MAX)?;
-            let operation = combined(&earlier.operation, &entry.operation)
-                .filter(|_| earlier.level == entry.level)
-                .filter(|_| earlier.reads == entry.reads && earlier.changes == entry.changes)?;
-            let mut seen = earlier.seen.clone();
-            seen.merge(&entry.seen);
-            let mut writes = earlier.writes.clone();
-            writes.extend_from_slice(&entry.writes);
-            Some((
-                id,
-                Entry {
-                    operation,
-                    seen,
-                    writes,
-                    acked: earlier.acked.clone(),
-                    overtaken: earlier.overtaken.clone(),
-                    ..entry.clone()
-                },
-            ))
-        });
-        let next = EntryId(self.last.0 + 1);
-        let (id, entry) = combined.unwrap_or((next, entry));
-
-        // Check the limits before anything changes.
-        let before = self.entries.get(&id).map_or(0, Entry::bytes_count);
-        let bytes_count = self.bytes_count - before + entry.bytes_count();
-        if self.entries.len() >= OUTBOX_COUNT_MAX && id == next && !is_retry {
-            return Err(WriteError::OutboxFull { limit: "count", max: OUTBOX_COUNT_MAX });
-        }
-        if bytes_count > OUTBOX_BYTES_MAX && !is_retry {
-            return Err(WriteError::OutboxFull { limit: "bytes", max: OUTBOX_BYTES_MAX });
-        }
-
-        self.bytes_count = bytes_count;
-        self.last = self.last.max(id);
-        self.waiting.insert(id);
-        if waits.is_none() {
-            self.due.insert(id);
-        }
-
-        // Make the entry visible to reads of its key.
-        let place = entry.place.clone();
-        let queue = self.queues.or_default(&place);
-        let is_new = queue.open.insert(id);
-        if is_new {
-            let effect = entry.effect(&queue.overlay).unwrap_or_default();
-            queue.overlay.merge_into(&effect);
-        }
-        self.entries.insert(id, entry);
-        if !is_new {
-            self.refresh(&place);
-        }
-        Ok(id)
-    }
-
-    /// Returns whether an open entry before `id` on its place meets `condition`.
-    pub(super) fn has_before(&self, id: EntryId, condition: fn(&Entry) -> bool) -> bool {
-        self.earlier(id).filter_map(|id| self.entries.get(&id)).any(condition)
-    }
-
+// The rare cases: `documents`, `crowded`, quotas and lost sessions.
+impl Outbox {
     /// Replaces the first waiting entry of a place by one with another basis.
     pub(super) fn rebase(&mut self, id: EntryId, entry: Entry) {
         let place = entry.place.clone();
@@ -267,11 +408,11 @@ impl Outbox {
         self.refresh(&place);
     }
 
-    /// Lets the previews of the unread entries of `place` replace the older content of `state`.
-    pub(super) fn base_unread_on(&mut self, place: &Place, state: &Object) {
+    /// Lets the entries of `place` that need a read show as if that read had returned `state`.
+    pub(super) fn preview_reads(&mut self, place: &Place, state: &Object) {
         let mut is_changed = false;
         for id in self.queues.get(place).map(|queue| queue.open.clone()).unwrap_or_default() {
-            if let Some(entry) = self.entries.get(&id).filter(|entry| entry.is_unread())
+            if let Some(entry) = self.entries.get(&id).filter(|entry| entry.needs_read())
                 && let Ok(overtaken) =
                     entry.offline_write(PREVIEW).overtaken(state, Day::NONE, WallTime(u64::MAX))
             {
@@ -282,35 +423,6 @@ impl Outbox {
         if is_changed {
             self.refresh(place);
         }
-    }
-
-    /// Returns the joint effect of the entries before `id` on its place.
-    pub(super) fn before(&self, id: EntryId) -> Seen {
-        let mut before = Seen::default();
-        for earlier in self.earlier(id) {
-            self.fold(earlier, &mut before);
-        }
-        before
-    }
-
-    fn earlier(&self, id: EntryId) -> impl Iterator<Item = EntryId> {
-        let queue = self.entries.get(&id).and_then(|entry| self.queues.get(&entry.place));
-        queue
-            .into_iter()
-            .flat_map(move |queue| queue.open.iter().copied().take_while(move |open| *open < id))
-    }
-
-    /// Marks an entry as bound.
-    pub(super) fn bound(&mut self, id: EntryId, bound: BoundOperation) {
-        self.waiting.remove(&id);
-        let next = self.waiting_from(id, &bound.place);
-        self.due.extend(next);
-        self.set_stage(id, Stage::Bound(bound));
-    }
-
-    /// Returns the first waiting entry of a place, beginning at `id`.
-    fn waiting_from(&self, id: EntryId, place: &Place) -> Option<EntryId> {
-        self.queues.get(place)?.open.starting_at(&id).find(|id| self.waiting.contains(id)).copied()
     }
 
     /// Returns the bound entries of a place.
@@ -336,7 +448,8 @@ impl Outbox {
         }
     }
 
-    /// Takes back the binding of an entry. It may wait again only if no node has stored it.
+    /// Takes back the binding of an entry, and gives it the acknowledged writes that its bytes had
+    /// covered. It may wait again only if no node has stored it.
     pub(super) fn unbind(&mut self, id: EntryId, stage: Stage) {
         if let Some(entry) = self.entries.get_mut(&id) {
             let before = entry.bytes_count();
@@ -352,37 +465,20 @@ impl Outbox {
         self.set_stage(id, stage);
     }
 
-    /// Gives an entry up: it leaves every view, and stays in the outbox for the application.
-    pub(super) fn fail(&mut self, id: EntryId, failure: Failure) -> Left {
-        self.set_stage(id, Stage::Failed(failure));
-        self.failed.insert(id);
-        let Some(entry) = self.entries.get(&id).cloned() else { return Left::default() };
-        let left = self.leave(id, &entry.place, &entry.acked, entry.writes);
-        self.refresh(&entry.place);
-        left
-    }
-
-    /// Removes an entry that a node has acknowledged as `delta`, with the sealed context `proof`.
-    pub(super) fn acked(&mut self, id: EntryId, delta: &Object, proof: &EncodedContext) -> Left {
-        let Some(entry) = self.discard(id) else { return Left::default() };
-        let mut acked = entry.acked;
-        acked.proofs.join(&entry.seen.proofs);
-        acked.proofs.add(delta.context(), proof);
-        acked.object.merge_into(delta);
-        self.leave(id, &entry.place, &acked, entry.writes)
-    }
-
     /// Returns a later entry that is not bound yet, and deletes or replaces the whole object of
     /// `id`.
     pub(super) fn replacement_of(&self, id: EntryId) -> Option<EntryId> {
-        let replaces = |entry: &Entry| {
-            let is_whole = matches!(&entry.operation, Operation::Patch(patch) if patch.is_whole());
-            !entry.is_bound() && (is_whole || matches!(entry.operation, Operation::Delete))
-        };
-        let open = &self.queues.get(&self.entries.get(&id)?.place)?.open;
-        open.starting_at(&id)
-            .copied()
-            .find(|later| *later != id && self.entries.get(later).is_some_and(replaces))
+        let place = &self.entries.get(&id)?.place;
+        for later in self.queues.get(place)?.open.starting_at(&id) {
+            if *later != id
+                && let Some(entry) = self.entries.get(later)
+                && !entry.is_bound()
+                && entry.replaces_object()
+            {
+                return Some(*later);
+            }
+        }
+        None
     }
 
     pub(super) fn set_unstored(&mut self, id: EntryId, is_unstored: bool) {
@@ -392,78 +488,17 @@ impl Outbox {
     }
 
     /// Removes an entry that no node has stored. Its writes get the outcome of its replacement.
-    pub(super) fn absorb(&mut self, id: EntryId, replacement: EntryId) -> Left {
-        let Some(mut entry) = self.discard(id) else { return Left::default() };
-        if let Some(later) = self.entries.get_mut(&replacement) {
-            let before = later.bytes_count();
+    pub(super) fn absorb(&mut self, id: EntryId, replacement: EntryId) -> Dequeued {
+        let Some(mut entry) = self.discard(id) else { return Dequeued::default() };
+        self.modify(replacement, |later| {
             entry.writes.extend_from_slice(&later.writes);
-            later.writes = entry.writes;
+            later.writes = std::mem::take(&mut entry.writes);
             later.level = later.level.max(entry.level);
             later.changes.append(&mut entry.changes);
-            self.bytes_count = self.bytes_count + later.bytes_count() - before;
-        }
-        let left = self.leave(id, &entry.place, &entry.acked, Vec::new());
+        });
+        let dequeued = self.dequeue(id, &entry.place, &entry.acked, Vec::new());
         self.refresh(&entry.place);
-        left
-    }
-
-    /// Removes an entry.
-    pub(super) fn discard(&mut self, id: EntryId) -> Option<Entry> {
-        let entry = self.entries.remove(&id)?;
-        self.failed.remove(&id);
-        self.bytes_count -= entry.bytes_count();
-        Some(entry)
-    }
-
-    /// Takes `id` out of its queue. The next entry that is not bound gets `acked`, as it has seen
-    /// these writes.
-    fn leave(&mut self, id: EntryId, place: &Place, acked: &Seen, writes: Vec<WriteId>) -> Left {
-        self.waiting.remove(&id);
-        self.due.remove(&id);
-        let Some(queue) = self.queues.get_mut(place) else { return Left { writes, heir: None } };
-        queue.open.remove(&id);
-        queue.frozen = None;
-        let is_unbound =
-            |id: &&EntryId| self.entries.get(id).is_some_and(|entry| !entry.is_bound());
-        let heir = queue.open.starting_at(&id).find(is_unbound).copied();
-        self.due.extend(heir.filter(|heir| self.waiting.contains(heir)));
-        queue.acked.push((id, acked.clone()));
-        if queue.open.is_empty() {
-            self.queues.remove(place);
-        }
-        if let Some(entry) = heir.and_then(|heir| self.entries.get_mut(&heir)) {
-            let before = entry.bytes_count();
-            entry.acked.merge(acked);
-            self.bytes_count = self.bytes_count + entry.bytes_count() - before;
-        }
-        Left { writes, heir }
-    }
-
-    /// Computes the overlay of `place` again.
-    pub(super) fn refresh(&mut self, place: &Place) {
-        let Some(queue) = self.queues.get(place) else { return };
-        let mut overlay = Seen::default();
-        for id in queue.open.iter() {
-            self.fold(*id, &mut overlay);
-        }
-        if let Some(queue) = self.queues.get_mut(place) {
-            queue.overlay = overlay.object;
-        }
-    }
-
-    pub(super) fn refresh_all(&mut self) {
-        for place in self.queues.keys().cloned().collect::<Vec<_>>() {
-            self.refresh(&place);
-        }
-    }
-
-    /// Adds the effect of an entry to `seen`.
-    fn fold(&self, id: EntryId, seen: &mut Seen) {
-        let Some(entry) = self.entries.get(&id) else { return };
-        seen.merge(&entry.acked);
-        seen.proofs.join(&entry.seen.proofs);
-        let effect = entry.effect(&seen.object).unwrap_or_default();
-        seen.object.merge_into(&effect);
+        dequeued
     }
 
     fn replace(&mut self, id: EntryId, entry: Entry) {
@@ -472,20 +507,46 @@ impl Outbox {
     }
 
     fn set_stage(&mut self, id: EntryId, stage: Stage) {
+        self.modify(id, |entry| entry.stage = stage);
+    }
+
+    /// Changes an entry, and keeps `bytes_count` right.
+    fn modify(&mut self, id: EntryId, change: impl FnOnce(&mut Entry)) {
         if let Some(entry) = self.entries.get_mut(&id) {
             let before = entry.bytes_count();
-            entry.stage = stage;
+            change(entry);
             self.bytes_count = self.bytes_count + entry.bytes_count() - before;
         }
     }
 }
 
-/// Most local writes combined into one entry. Every commit of the entry stores all their ids.
-/// Guess.
+/// Binds an operation under the actor of previews.
+pub(super) fn preview(
+    operation: &Operation,
+    hlc: Hlc,
+    observed: &Object,
+) -> Result<Object, BindError> {
+    let prev = observed.context().max(PREVIEW);
+    let dot = Dot { actor: PREVIEW, n: prev + operation.dots_count() };
+    bind(operation, &Mint { dot, prev, hlc, total: None }, observed)
+}
+
+/// Decodes the delta of a bound operation.
+pub(super) fn delta(bound: &BoundOperation) -> Object {
+    let Ok(delta) = Object::decode_shared(&bound.delta) else {
+        unreachable!("the delta was made here, or checked when it was loaded")
+    };
+    delta
+}
+
+/// Most local writes combined into one entry. Guess: with fewer, a burst of clicks takes more
+/// requests. With more, each click costs more, because every commit of the entry stores all their
+/// ids.
 const COMBINED_MAX: usize = 64;
 /// Most local writes that a reading names. A tab recognizes its own latest write among them, unless
 /// other tabs wrote as many since.
 const LAST_WRITES: usize = 16;
-/// The actor of previews. No event under it is ever sent. It never ends, because the floor of a key
-/// would hide its events.
+/// The actor of previews. No event under it is ever sent. Its last day lies beyond all others,
+/// because a key's context counts the events of actors that ended long ago as seen, which would
+/// hide them.
 pub(super) const PREVIEW: Actor = Actor(0).until(Day(Day::LAST.0 + 1));

@@ -68,6 +68,7 @@ impl Pages {
             Draft { start, bytes, hint: 0 }
         });
 
+        // Cut out the old row, if there is one, and put the new one in its place.
         let old = find(bytes, &place.key, *hint);
         let later = bytes[old.end..].to_vec();
         bytes.truncate(old.start);

@@ -107,7 +107,7 @@ impl Replica {
     }
 
     /// Returns the held keys of a collection with counters that the session has added to, or with
-    /// writes that a region may lack.
+    /// writes that a region may lack. If a listing lacks such a key, it must be read by itself.
     #[must_use]
     pub fn own_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
         let mut keys = SortedSet::new();
@@ -131,7 +131,7 @@ impl Replica {
     }
 
     /// Returns whether a held key shows content that the node's region may not have yet.
-    pub(crate) fn may_be_crossing(&self, place: &Place, wall: WallTime) -> bool {
+    pub(crate) fn may_be_missing_in_region(&self, place: &Place, wall: WallTime) -> bool {
         self.keyspace(place.keyspace).is_some_and(|info| {
             info.area.as_ref().is_some_and(|area| area.regions.len() > 1)
                 && info.spec.ttl_max_s().is_none()
@@ -152,7 +152,7 @@ impl Replica {
             .map(|(_, context)| context.clone())
     }
 
-    /// Lets reads go on without that write.
+    /// Stops demanding that reads of a key show this replica's latest write to it.
     pub(crate) fn forget_own_write(&mut self, place: &Place) {
         self.held.set_written(place, None);
     }

@@ -1,9 +1,9 @@
 //! The part of the server's state that the writer of an operation had read, with the proofs that
 //! nodes require.
 //!
-//! Shape: a part of the object, no larger than the operation can remove, and *proofs*. A proof is a
-//! sealed context from a node. It is stored with the events that it proves, because a client cannot
-//! open it.
+//! An entry keeps no more of the object than its operation can remove. A node accepts a removal
+//! only with a *proof* that the client has read these events: a context that a node has sealed. A
+//! client cannot open it, so each proof is stored with the events that it proves.
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::causality::{Context, Dot, EncodedContext};
@@ -30,6 +30,7 @@ impl Seen {
         base: &Object,
         proofs: &Proofs,
     ) -> Result<Self, BindError> {
+        // Try the operation out, to see what it removes. If that is nothing, nothing is kept.
         let delta = preview(operation, hlc, base)?;
         let mut removed = base.removed_by(&delta);
         removed.join(&base.lifetime_dots(operation));
@@ -39,7 +40,9 @@ impl Seen {
         {
             return Ok(Self::default());
         }
-        // At a crowded key, only the context tells the node which additions the writer had seen.
+        // Choose the events that the entry counts as seen. An operation that may reset counters
+        // keeps the whole context: at a crowded key, only that tells the node which additions the
+        // writer had seen.
         let (known, is_whole) = if let Operation::Patch(patch) = operation {
             (base.context().clone(), patch.is_whole())
         } else {
@@ -73,21 +76,23 @@ impl Seen {
     }
 }
 
-/// Sealed contexts of one place, the oldest first. Each has the latest event of some actor, or the
-/// highest floor. So their number does not grow with the number of writes.
+/// Sealed contexts of one place, the oldest first. A proof is kept only while it covers something
+/// that the others do not. So their number does not grow with the number of writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Proofs(Vec<(Context, EncodedContext)>);
 
 impl Proofs {
     /// Adds the proof `sealed` for `context`, and drops those that the others make redundant.
     ///
-    /// No later state covers a row of an expiring keyspace that has ended. So the oldest proof also
-    /// goes when there are more than a request may have.
+    /// In an expiring keyspace, a row vanishes with its context, so later proofs do not cover
+    /// earlier ones. Therefore the oldest proof also goes when there are more than a request may
+    /// have.
     pub(super) fn add(&mut self, context: &Context, sealed: &EncodedContext) {
         if self.0.iter().any(|(known, _)| known.covers_all(context)) {
             return;
         }
         self.0.push((context.without_gaps(), sealed.clone()));
+        // Rotate through the list once, and put back only the proofs that are still needed.
         for _ in 0..self.0.len() {
             let proof = self.0.remove(0);
             if self.0.len() < CONTEXTS_COUNT_MAX && !self.proven().covers_all(&proof.0) {

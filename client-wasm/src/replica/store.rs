@@ -59,19 +59,7 @@ impl Replica {
         let mut entries = SortedMap::new();
         let mut identity = StoredIdentity::default();
 
-        // Find the format first, because the records of another one cannot be read.
-        let (table, key) = Record::Format.key();
-        let stored = records.iter().find(|record| record.table == table && record.key == key);
-        let format = stored
-            .and_then(|record| record.value.as_ref())
-            .map(|value| read(table, value))
-            .transpose()?;
-        match format {
-            None | Some(FORMAT) => {}
-            Some(found @ ..FORMAT) => return Err(StoreError::Older { found }),
-            Some(found) => return Err(StoreError::Newer { found }),
-        }
-
+        let has_format = check_format(&records)?;
         for StoredRecord { table, key, value } in records {
             let value = value.ok_or(StoreError::Damaged { table })?;
             match Record::of(table, &key)? {
@@ -86,38 +74,29 @@ impl Replica {
             }
         }
 
-        let (minter, doubtful) = Minter::load(identity, witness);
+        let (minter, sent_through) = Minter::load(identity, witness);
         let outbox = Outbox::load(entries, minter.last_entry);
-        let sent = outbox.iter().filter(|(_, entry)| entry.is_bound() || entry.is_sessionless());
         let loaded = outbox.last();
-        let mut delivery = Delivery::new(seed, sent.map(|(id, _)| id).collect());
-        for (id, entry) in outbox.iter() {
-            if entry.is_unstored && delivery.may_have_happened(id) {
-                delivery.forget(id);
-                delivery.may_go(id);
-            }
-            if entry.is_sessionless() && outbox.first_sessionless(&entry.place) != Some(id) {
-                delivery.withdraw(id);
-            }
-        }
-        let mut journal = Journal::default();
+        let delivery = resume_delivery(&outbox, seed);
 
         // The tab that led before may have closed before it reported these failures.
-        let given_up =
-            outbox.failed().filter_map(|(_, entry)| Some((&entry.writes, entry.failure()?)));
-        let told = given_up.flat_map(|(writes, why)| {
-            writes.iter().map(|write| (*write, Outcome::GivenUp(why.clone())))
-        });
-        journal.next.outcomes.extend(told);
+        let mut journal = Journal::default();
+        for (_, entry) in outbox.failed() {
+            let Some(failure) = entry.failure() else { continue };
+            for write in &entry.writes {
+                journal.next.outcomes.push((*write, Outcome::GivenUp(failure.clone())));
+            }
+        }
 
         let clock = Hlc::default();
         let mut replica =
             Self { keyspaces, held, outbox, minter, delivery, journal, clock, loaded };
-        if format.is_none() {
+        if !has_format {
             replica.journal.note(Record::Format);
         }
-        if let Some(doubtful) = doubtful {
-            replica.lose_session(doubtful, out);
+        if let Some(sent_through) = sent_through {
+            // The store is an older copy.
+            replica.lose_session(sent_through, out);
         } else {
             // The page may have closed after the commit of a bound entry, and before the witness
             // was stored.
@@ -141,6 +120,38 @@ impl Replica {
         let (table, key) = record.key();
         StoredRecord { table, key, value }
     }
+}
+
+/// Checks that this version can read the records. Returns false for a new store, which has no
+/// format.
+fn check_format(records: &[StoredRecord]) -> Result<bool, StoreError> {
+    let (table, key) = Record::Format.key();
+    let stored = records.iter().find(|record| record.table == table && record.key == key);
+    let Some(value) = stored.and_then(|record| record.value.as_ref()) else { return Ok(false) };
+    match read(table, value)? {
+        FORMAT => Ok(true),
+        found @ ..FORMAT => Err(StoreError::Older { found }),
+        found => Err(StoreError::Newer { found }),
+    }
+}
+
+/// Returns the state of delivery for a loaded outbox. The last page may have sent any sendable
+/// entry, so these begin ready and in doubt.
+fn resume_delivery(outbox: &Outbox, seed: u64) -> Delivery {
+    let sent = outbox.iter().filter(|(_, entry)| entry.is_sendable());
+    let mut delivery = Delivery::new(seed, sent.map(|(id, _)| id).collect());
+    for (id, entry) in outbox.iter() {
+        // Nodes have refused all its attempts, so it is not in doubt.
+        if entry.is_unstored && delivery.may_have_happened(id) {
+            delivery.forget(id);
+            delivery.mark_ready(id);
+        }
+        // Sessionless entries of a key are sent one after the other.
+        if entry.is_sessionless() && outbox.first_sessionless(&entry.place) != Some(id) {
+            delivery.withdraw(id);
+        }
+    }
+    delivery
 }
 
 fn written<T: Serialize>(value: &T) -> Blob {

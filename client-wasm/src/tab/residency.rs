@@ -1,7 +1,9 @@
 //! Keeps the keys and values of a confined keyspace from a node outside of its regions.
 //!
-//! Shape: such a request is *withheld*: a look-up of its keyspace is sent under its id, because the
-//! stored regions may be old. The response becomes the request's error.
+//! The data of a *confined* keyspace must not leave its regions, not even in a request that is
+//! refused. So such a request is *withheld*. A look-up of its keyspace is sent in its place, with
+//! the same request id, because the stored regions may be out of date. The response to that becomes
+//! the request's error.
 //! Source: docs/design/regions.md#clients.
 
 use shoal_protocol::client::{ClientResponse, KeyspaceInfo};
@@ -70,6 +72,7 @@ impl Residency {
                 addresses: Vec::new(),
             });
         }
+        // The stored settings are out of date. This error makes the tab fetch them again.
         Err(RequestError::KeyspaceGone { id })
     }
 }

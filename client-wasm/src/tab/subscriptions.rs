@@ -18,7 +18,7 @@ use shoal_protocol::time::Now;
 
 use super::{Action, DEADLINE_MS, QueryError, RequestPurpose, Tab};
 use crate::conversation::BrowserRequest;
-use crate::replica::{Collection, Input, KeyRange, Told};
+use crate::replica::{Collection, Input, KeyRange, ServerRows};
 
 /// The state of a subscription. It ends with the connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(super) struct Subscription {
     is_idle: bool,
     /// Set while the whole collection is sent again: the held keys that have not come yet. Keys
     /// that are left at the end no longer exist.
-    unnamed: Option<SortedSet<Bytes>>,
+    not_listed: Option<SortedSet<Bytes>>,
     /// Keys that are read one by one if the listing lacks them. The listing may be older than a
     /// local write. It also has no tombstones, which tell how much of the session's running totals
     /// was deleted.
@@ -74,7 +74,7 @@ impl Tab {
             request: None,
             is_live: false,
             is_idle: false,
-            unnamed: None,
+            not_listed: None,
             to_read: SortedSet::new(),
             reading: None,
         });
@@ -90,16 +90,16 @@ impl Tab {
         if let Some(subscription) = self.subscription(collection) {
             // Only held keys can turn out to be gone. Without any, the listing can be interrupted
             // and continue from its cursor.
-            subscription.unnamed = (!held.is_empty()).then_some(held);
+            subscription.not_listed = (!held.is_empty()).then_some(held);
             subscription.to_read = own;
         }
     }
 
     /// Keeps a listing in progress from dropping a key that has changed locally.
     pub(super) fn note_change(&mut self, place: &Place) {
-        if let Some(Subscription { unnamed: Some(unnamed), to_read, .. }) =
+        if let Some(Subscription { not_listed: Some(not_listed), to_read, .. }) =
             self.subscription(&Collection::of(place))
-            && unnamed.contains(&place.key)
+            && not_listed.contains(&place.key)
         {
             to_read.insert(place.key.clone());
         }
@@ -115,11 +115,11 @@ impl Tab {
 
     /// Returns the deadline for the next request of a subscription.
     pub(super) fn subscription_deadline_ms(&mut self, collection: &Collection) -> u32 {
-        let is_patient = self.has_subscription_failed;
+        let has_failed = self.has_subscription_failed;
         match self.subscription(collection) {
             Some(open) if open.is_idle => 3 * WAIT_MS,
             Some(open) if open.is_live => WAIT_MS,
-            Some(open) if open.watching.is_waiting() && !is_patient => CATCH_UP_MS,
+            Some(open) if open.watching.is_waiting() && !has_failed => CATCH_UP_MS,
             Some(_) | None => DEADLINE_MS,
         }
     }
@@ -160,6 +160,7 @@ impl Tab {
         let has_caught_up =
             !subscription.is_live && subscription.watching.is_waiting() && ends_backlog(&response);
         let events = match (subscription.reading.take(), response) {
+            // A single read after the listing. `CaughtUp` leads to the next one, if there is one.
             (Some(Place { collection, key, .. }), ClientResponse::Got(got)) => {
                 let row = Row { collection, key, object: got.object, context: Some(got.context) };
                 Some(vec![WatchEvent::Changed(row), WatchEvent::CaughtUp])
@@ -178,15 +179,18 @@ impl Tab {
             out.push(Action::Subscription(collection.clone(), SubscriptionState::Behind));
         }
 
-        // While the whole collection is sent again, no cursor is stored, because the list `unnamed`
-        // is not stored either.
-        let cursor =
-            subscription.unnamed.is_none().then(|| codec::encode(&subscription.watching).freeze());
+        // While the whole collection is sent again, no cursor is stored, because the list
+        // `not_listed` is not stored either.
+        let cursor = subscription
+            .not_listed
+            .is_none()
+            .then(|| codec::encode(&subscription.watching).freeze());
+        // Hand the rows to the replica in one input, so that they are committed with their cursor.
         let mut rows = Vec::with_capacity(events.len());
         let mut end = None;
         for event in events {
             if let WatchEvent::Changed(row) = event {
-                subscription.unnamed.as_mut().map(|unnamed| unnamed.remove(&row.key));
+                subscription.not_listed.as_mut().map(|not_listed| not_listed.remove(&row.key));
                 subscription.to_read.remove(&row.key);
                 rows.push(row);
             } else {
@@ -199,7 +203,7 @@ impl Tab {
             let cursor = cursor.filter(|_| end.is_none());
             self.handle(
                 now,
-                Input::Told(Told { collection: collection.clone(), rows, horizon, cursor }),
+                Input::Rows(ServerRows { collection: collection.clone(), rows, horizon, cursor }),
                 out,
             );
         }
@@ -240,11 +244,11 @@ impl Tab {
         };
         // Only a read tells a key that was deleted from one that has not reached this region.
         if subscription.to_read.is_empty()
-            && let Some(unnamed) = &subscription.unnamed
+            && let Some(not_listed) = &subscription.not_listed
         {
-            for key in unnamed.iter() {
+            for key in not_listed.iter() {
                 let place = Place { key: key.clone(), ..subscription.watching.place().clone() };
-                if self.replica.may_be_crossing(&place, now.wall) {
+                if self.replica.may_be_missing_in_region(&place, now.wall) {
                     subscription.to_read.insert(place.key);
                 }
             }
@@ -254,7 +258,7 @@ impl Tab {
             return;
         }
         subscription.is_live = true;
-        let gone = subscription.unnamed.take().unwrap_or_default();
+        let gone = subscription.not_listed.take().unwrap_or_default();
         let cursor = codec::encode(&subscription.watching).freeze();
         self.handle(now, Input::CaughtUp { collection: collection.clone(), cursor, gone }, out);
         out.push(Action::Subscription(collection.clone(), SubscriptionState::Live));
@@ -270,5 +274,7 @@ const fn ends_backlog(response: &ClientResponse) -> bool {
 /// How long a node waits for a change before it responds that there was none. A subscription that
 /// is dropped counts at its node until then, so only an idle one waits three times as long.
 const WAIT_MS: u32 = 20_000;
-/// The same until a subscription is live. Guess: replicas need much less to report their changes.
+/// The same until a subscription is live. Guess: replicas need much less to report their changes. A
+/// longer time delays the state `Live` after each connection. With a shorter one, the request fails
+/// if they are slow.
 const CATCH_UP_MS: u32 = 1_000;

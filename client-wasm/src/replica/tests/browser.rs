@@ -241,9 +241,9 @@ impl Watch {
             if Collection::of(place) == *collection {
                 let (object, context) = server.told(place);
                 let cursor = Some(Bytes::from(self.position.to_string()));
-                return Some(Input::Told(Told {
+                return Some(Input::Rows(ServerRows {
                     cursor,
-                    ..Told::one(place, object.encode(), context, Day::NONE)
+                    ..ServerRows::one(place, object.encode(), context, Day::NONE)
                 }));
             }
         }

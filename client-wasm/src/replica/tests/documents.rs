@@ -101,7 +101,7 @@ fn writes_of_a_document_that_is_not_held_read_first_across_a_reload_at_any_momen
         write(&mut browser, vote("a"));
         write(&mut browser, merge_patch(r#"{"x":null}"#).unwrap());
         let (object, context) = server.told(&note());
-        browser.give(Input::Told(Told::one(&note(), object.encode(), context, Day::NONE)));
+        browser.give(Input::Rows(ServerRows::one(&note(), object.encode(), context, Day::NONE)));
 
         for _ in 0..steps {
             assert_eq!(shown(&browser), r#"{"a":true,"n":2}"#);

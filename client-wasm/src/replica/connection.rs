@@ -1,0 +1,95 @@
+//! The beginning and end of connections, and of the session that outlives them.
+//!
+//! The host presents the stored session to each node, and usually gets the same one back. Bound
+//! entries can be sent only under the session that bound them, so a change of session matters:
+//! - A session that can bind no more is *renewed*. The replica waits until no entry is bound, and
+//!   then connects without a session. No write is affected.
+//! - A session is *lost* if nodes refuse it, or if a copy of this replica uses it. Its entries that
+//!   may have reached a node are given up as `Uncertain`.
+
+use shoal_protocol::client::SessionGrant;
+use shoal_protocol::time::Now;
+
+use super::journal::Record;
+use super::outbox::{Entry, Stage};
+use super::{Effect, EntryId, Failure, Replica};
+
+impl Replica {
+    /// Notes the region of the next connection.
+    pub(crate) fn set_region(&mut self, region: String) {
+        self.minter.region = region;
+    }
+
+    /// Begins with the node's session, and subscribes to all held collections.
+    pub(super) fn connected(&mut self, grant: SessionGrant, out: &mut Vec<Effect>) {
+        // This is also how the first session and a renewed one begin. Then no entry is bound.
+        if self.minter.grant() != Some(grant) {
+            self.lose_session(EntryId::NONE, out);
+            self.minter.adopt(grant);
+            self.journal.note(Record::Identity);
+        }
+        self.delivery.connected();
+        self.outbox.connected();
+
+        // Each subscription continues at its stored cursor.
+        self.held.disconnected();
+        for (collection, progress) in self.held.collections.iter() {
+            let cursor = progress.cursor.clone();
+            out.push(Effect::Watch { collection: collection.clone(), cursor });
+        }
+    }
+
+    pub(super) fn disconnected(&mut self) {
+        self.delivery.disconnected();
+        self.held.disconnected();
+    }
+
+    /// Asks the host for another connection. Nothing more is sent on this one.
+    pub(super) fn reconnect(&mut self, out: &mut Vec<Effect>) {
+        self.disconnected();
+        out.push(Effect::Reconnect);
+    }
+
+    /// Returns whether further entries may be bound under the present session.
+    ///
+    /// Once a counter needs a new session, binding normally stops, so that the bound entries drain
+    /// and the renewal can happen. But a stalled entry, such as one that needs an unreachable
+    /// region, may delay that for long. Then other keys go on under the old session.
+    pub(super) fn keeps_binding(&self, now: Now) -> bool {
+        self.minter.may_bind(now.wall)
+            || self.delivery.has_stalled() && self.minter.is_live(now.wall)
+    }
+
+    /// Requests a new session if one is needed, and no entry is bound under the old one.
+    pub(super) fn renew_session(&mut self, now: Now, out: &mut Vec<Effect>) {
+        if self.needs_session(now) && !self.outbox.iter().any(|(_, entry)| entry.is_bound()) {
+            self.reconnect(out);
+        }
+    }
+
+    /// Returns whether writes wait that the session cannot bind any more.
+    pub(super) fn needs_session(&self, now: Now) -> bool {
+        !self.minter.may_bind(now.wall) && self.outbox.is_waiting()
+    }
+
+    /// Gives up the session, with the entries that may have been sent under it. All entries up to
+    /// `sent_through` count as such, at any stage, because a copy of the store may have sent them.
+    pub(super) fn lose_session(&mut self, sent_through: EntryId, out: &mut Vec<Effect>) {
+        let open: Vec<EntryId> = self.outbox.open().collect();
+        for id in open {
+            let is_bound = self.outbox.entry(id).is_some_and(Entry::is_bound);
+            if id <= sent_through || is_bound && self.delivery.may_have_happened(id) {
+                self.give_up(id, Failure::Uncertain, out);
+            } else if is_bound {
+                // No node has these bytes, so the next session can bind the operation anew.
+                self.delivery.forget(id);
+                self.outbox.unbind(id, Stage::Waiting);
+                self.journal.note(Record::Entry(id));
+            }
+        }
+
+        self.outbox.refresh_all();
+        self.minter.drop_session();
+        self.journal.note(Record::Identity);
+    }
+}
