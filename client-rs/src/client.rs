@@ -2,10 +2,12 @@
 //!
 //! Shape: `Client` -> `Keyspace` -> `Collection` -> `Key` -> `Document`, `Register`, `Counter`,
 //! `Set`, `Flag`, `Map`; in a consistent keyspace, `Versioned` and `Lock`.
-//! Handles are cheap to clone and carry the options of their requests. The client's session binds
-//! every write before it is first sent, so the retries inside a call, and `Client::repeat` after an
-//! unknown outcome, count once.
-//! Source: docs/design/data-model.md#binding.
+//! Handles are cheap to clone and carry the options of their requests. The client's session *binds*
+//! every write, which fixes its bytes before it is first sent (`crate::session`). So the retries
+//! inside a call, and `Client::repeat` after an unknown outcome, count once.
+//!
+//! A put goes from `key` through `operate`, which binds it, to `first_attempt`, which sends it.
+//! `engine` takes over if that attempt fails or is slow.
 
 mod admin;
 mod backup;

@@ -57,7 +57,7 @@ pub enum Error {
     /// read the key, then decide.
     #[error("unknown outcome: {reason}")]
     Unknown {
-        /// The bound operation; `None` for operations that a node must mint.
+        /// The bound operation; `None` if it was sent without a session.
         operation: Option<Box<BoundOperation>>,
         /// Result of the last attempt.
         reason: String,

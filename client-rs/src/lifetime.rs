@@ -1,8 +1,8 @@
 //! The lifetimes that a read has shown, and that a write based on it keeps.
 //!
-//! Shape: a tree that lists only the fields that differ from the place above them. So a document
-//! from one write is one date.
-//! Source: docs/decisions/0095.
+//! A value that is read, changed and written back keeps its expiry. `Lifetime` is a tree that lists
+//! only the fields that differ from the place above them. So a document from one write needs only
+//! one time. Source: docs/decisions/0095.
 
 use std::collections::BTreeMap;
 

@@ -82,7 +82,8 @@ impl CollectionListing {
                 bytes: 0,
             };
             let size = self.unfinished.get_or_insert_with(first);
-            // The sums of a stored position may be forged.
+            // A stored position comes from the client, and may have any sums. So these must not
+            // overflow.
             size.keys = size.keys.saturating_add(1);
             size.bytes = size.bytes.saturating_add((row.key.len() + row.object.len()) as u64);
         }

@@ -116,6 +116,7 @@ impl QuicDial {
                 else => {}
             }
 
+            // An attempt has failed or is slow, so the next address joins the race.
             match addresses.next() {
                 Some(to) => attempts.push(self.connect(to)),
                 None if attempts.is_empty() => return Err(last),
@@ -165,8 +166,8 @@ pub async fn close_all_connections() {
     until_last_packets_are_sent().await;
 }
 
-/// Other tasks send the packets, also for dropped clients. `Endpoint::wait_idle` would take about
-/// 100 ms.
+/// Gives quinn's tasks a moment to send the closing packets, also those of dropped clients.
+/// `Endpoint::wait_idle` would take about 100 ms.
 async fn until_last_packets_are_sent() {
     sleep(CLOSE_PAUSE).await;
     tokio::task::yield_now().await;
@@ -246,12 +247,13 @@ const CLOSE_PAUSE: Duration = Duration::from_millis(1);
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 /// What native clients speak (docs/design/wire.md#one-port).
 const ALPN: &[u8] = b"shoal/1";
-/// Initial congestion window. A probe of `MTU_MAX` almost fills quinn's default of 12 kB, and a
-/// close frame queued after it was seen to be lost.
+/// Initial congestion window. One packet that probes for `MTU_MAX` takes much of quinn's default of
+/// 12 kB, and a close frame queued after it was seen to be lost.
 const INITIAL_WINDOW_BYTES: u64 = 65_000;
 /// Assumed round trip. A lost handshake packet is repeated after three times this.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
-/// Largest datagram. With larger ones, whole GSO batches were lost without an error.
+/// Largest datagram. With larger ones, whole batches of datagrams (UDP segmentation offload) were
+/// lost without an error.
 const MTU_MAX: u16 = 6_500;
 /// Keeps address translations open, and detects broken paths.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);

@@ -6,7 +6,8 @@
 //! and timers, so the same code runs natively and in a browser.
 //! Source: docs/design/requests.md#retries; Brooker, "Exponential Backoff And Jitter" (2015);
 //! Finagle's `RetryBudget`.
-//! Invariant: a request is never reported as refused if an attempt may have been stored.
+//! Invariant: a request is never reported as refused if an attempt may have been stored, because
+//! the application would then make it again.
 
 mod attempts;
 mod breaker;
@@ -32,7 +33,8 @@ pub fn backoff(failures: u32, rng: &mut impl Rng) -> Duration {
     Duration::from_micros(half + rng.next_u64() % (half + 1))
 }
 
-/// First pause. Guess, to be measured by the overload test.
+/// First pause. Guess: a shorter one adds load to a node that is already failing, and a longer one
+/// slows down requests that meet a brief fault.
 const BACKOFF_BASE: Duration = Duration::from_millis(50);
 /// Longest pause, and so the longest time until a recovered node is noticed.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);

@@ -1,10 +1,13 @@
 //! Sequence slots: the idempotency keys of conditional writes and transactions.
 //!
-//! Shape: a key keeps the result of the latest write of each slot. So a sender uses the lowest slot
-//! that has no open write, and the results of a key grow with its concurrent writers, not with its
-//! writes. Nodes do the same for the HTTP requests that name no idempotency key.
+//! An *idempotency key* lets replicas recognize a repeated write. It consists of a slot number and
+//! a timestamp (the *stamp*). A stored key cannot keep the result of every write, so it keeps that
+//! of the latest write of each slot. A sender therefore uses the lowest slot that has no open
+//! write, and the stored results grow with the concurrent writers, not with the writes. Nodes do
+//! the same for the HTTP requests that name no idempotency key. Source:
+//! docs/design/conditional-writes.md#idempotency-keys.
 //! Source: docs/design/conditional-writes.md#idempotency-keys.
-//! Invariant: the stamps of a slot grow.
+//! Invariant: the stamps of a slot grow, because replicas take an older stamp for an old request.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -56,6 +59,7 @@ impl SequenceSlots {
     fn take(&self, place: Option<Place>, now: WallTime) -> TakenSlot<'_> {
         let mut table = self.table();
         // The clock was set back. Keys would refuse further stamps of these slots as too far ahead.
+        // So the sender moves on to fresh slots.
         if table.last_stamp > Stamp::of(WallTime(now.0.saturating_add(CLOCK_BACK_MS_MAX))) {
             table.first = table.first.wrapping_add(1 << 32);
             table.last_stamp = Stamp(0);
@@ -92,7 +96,8 @@ impl Drop for TakenSlot<'_> {
     }
 }
 
-/// A key takes any number of stamps that are this far ahead.
+/// How far the clock may go back before the slots are replaced. Replicas accept any number of
+/// stamps that are this far ahead, but only few beyond that.
 const CLOCK_BACK_MS_MAX: u64 = 500;
 
 #[cfg(test)]

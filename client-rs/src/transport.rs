@@ -17,7 +17,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub(crate) use clock::{Clock, wall};
 pub(crate) use connection::Connection;
 pub(crate) use dial::{Dial, DialError, Dialing, NetworkPath, Stream};
-pub(crate) use pool::{Greeting, Pool, Target, TraceSource};
+pub(crate) use pool::{HelloFields, Pool, Target, TraceSource};
 pub(crate) use regions::RegionOrder;
 pub(crate) use routes::{Candidates, RouteTable};
 pub(crate) use tokens::{Fetching, TokenSource, Tokens};

@@ -27,7 +27,7 @@ use shoal_protocol::watch::Watch;
 /// An event of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEvent<T = Row> {
-    /// The newest state of a key; a vacant object if it was deleted.
+    /// The newest state of a key; an object without content if it was deleted.
     Changed(T),
     /// All content from the start or restart of the watch was reported.
     CaughtUp,
@@ -141,6 +141,8 @@ impl Watching {
             }
             (Stage::Following { .. }, ClientResponse::Changes(changes)) => {
                 events.extend(changes.rows.into_iter().map(WatchEvent::Changed));
+                // A response without a cursor means that the node no longer has all changes since
+                // ours.
                 if let Some(cursor) = changes.cursor {
                     Stage::Following { cursor }
                 } else {
@@ -155,6 +157,8 @@ impl Watching {
                     None => Stage::Following { cursor: cursor.clone() },
                 }
             }
+            // The listing of a single key is one read. A key that was deleted or never written has
+            // no event.
             (Stage::Listing { cursor, .. }, ClientResponse::Got(got)) => {
                 let object = Object::decode(&got.object).ok()?;
                 if !object.is_tombstone_in(self.place.keyspace) && !object.has_only_ledger() {

@@ -1,9 +1,12 @@
-//! The forms of one write, without I/O: bound by a session, bound again with a later date, or left
-//! to a node.
+//! The forms of one write, without I/O: bound by a session, bound again with a later timestamp, or
+//! left to a node.
 //!
-//! Shape: `Session::bind` makes the first form, and `retry` decides about its attempts. If they
-//! fail, `next_form` says what to send instead. The native client and the simulator both follow it.
-//! Source: `shoal_protocol::client::Fallback`, which has the rules.
+//! A key can refuse a bound write for two reasons that another form avoids: it holds a value with a
+//! later timestamp, or it is *crowded* (it records too many sessions). `Session::bind` makes the
+//! first form, and `retry` decides about its attempts. If they fail, `next_form` says what to send
+//! instead. The native client and the simulator both follow it. The rules are only in
+//! `shoal_protocol::client::Fallback`, so that the simulator tests those that users run. A write
+//! without its session can count twice, so its result says `at_least_once`.
 
 use shoal_protocol::client::{Fallback, Operate};
 use shoal_protocol::time::Hlc;
@@ -15,7 +18,7 @@ use crate::session::Intent;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextForm {
     /// Bind the operation again, and send it without `must_win`. Only a concurrent value can have a
-    /// still later date.
+    /// still later timestamp.
     Rebound,
     /// Send `BoundOperation::request`, which has the same delta.
     Repeated,
@@ -44,7 +47,7 @@ pub fn next_form(
     })
 }
 
-/// Creates the request for an operation that a node must mint.
+/// Creates the request for an operation without a session, for which a node makes the delta.
 #[must_use]
 pub fn operate(intent: &Intent<'_>) -> Operate {
     Operate {

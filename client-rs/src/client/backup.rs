@@ -1,6 +1,9 @@
 //! Reads a partition for a backup: all of it, or the keys that have changed since the last backup.
 //!
-//! Source: docs/design/backups.md.
+//! Each replica keeps a *change feed*: the keys that it has changed, in order. A backup's
+//! *position* says how far it has read the feed of each replica. A backup must read its rows from
+//! all these replicas, or it could miss a write that their feeds have already passed. Source:
+//! docs/design/backups.md.
 //! Shape of a position: MessagePack of a position in the change feed of each replica, as the text
 //! of a cursor.
 
@@ -116,7 +119,8 @@ impl PartitionReader {
             let page = self.list(BackupRequest::Changes, Some(cursor.0.clone())).await?;
             let next = BackupPosition(page.next);
             if next.0.len() < cursor.0.len() {
-                // The other replicas may have got the rows of the missing one behind their cursors.
+                // A replica has dropped out. The others may have listed its rows before their
+                // present cursors, so the listing begins again without it.
                 cursor = since.within(&cursor).within(&next);
                 continue;
             }
@@ -138,8 +142,9 @@ impl PartitionReader {
         Ok(None)
     }
 
-    /// Returns whether a transaction may have prepared a key since a position. A backup has only
-    /// whole transactions if this is false for all its partitions, after its last read.
+    /// Returns whether a transaction may have prepared a key (left an *intent* on it) since a
+    /// position. A backup has only whole transactions if this is false for all its partitions,
+    /// after its last read.
     ///
     /// # Errors
     /// `unavailable`: too few replicas respond.

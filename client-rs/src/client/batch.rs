@@ -3,9 +3,10 @@
 //!
 //! Shape: keys of operations that depend on the current state are read first, in one request. Then
 //! all operations are bound and sent. If a counter operation must wait for an earlier one of the
-//! same batch, it is sent with the next request. Operations that crowded keys refuse are sent again
-//! at once, without the session. A write that must see an earlier one of its document waits for the
-//! next *round*, which reads the key again.
+//! same batch, it is sent with the next request. Operations that are refused because their key
+//! records too many sessions (it is *crowded*) are sent again at once, without the session. A write
+//! that must see an earlier one of its document waits for the next *round*, which reads the key
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -90,7 +91,7 @@ impl Batch {
     pub fn operate(&mut self, key: &Key, operation: Operation) {
         let must_read = operation.observes() || operation.needs_document(key.info.spec.conflict());
         let observed = if must_read { None } else { Some(Arc::default()) };
-        let operation = Some(key.timed(operation));
+        let operation = Some(key.with_expiry(operation));
         self.items.push(Item { key: key.latest(), operation, observed });
     }
 
@@ -102,7 +103,7 @@ impl Batch {
         let key = snapshot.key().changed(|options| *options = key.options.clone()).pinned();
         self.items.push(Item {
             key: key.clone(),
-            operation: Some(key.timed_after(snapshot, operation)),
+            operation: Some(key.with_expiry_of(snapshot, operation)),
             observed,
         });
     }
@@ -124,11 +125,12 @@ impl Batch {
     /// # Errors
     /// Fails only if the client cannot get a session. Otherwise each operation has its own result.
     pub async fn send(self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
-        spans::traced(spans::of_cluster("batch"), self.send_following()).await
+        spans::traced(spans::of_cluster("batch"), self.send_with_successors()).await
     }
 
-    /// Sends the operations. Those that meet a dropped keyspace are sent again, to its successor.
-    async fn send_following(mut self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
+    /// Sends the operations. Those that meet a dropped keyspace are sent again, to the keyspace
+    /// that has its name now.
+    async fn send_with_successors(mut self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
         let mut results = Box::pin(self.send_items()).await?;
 
         let mut followed = Vec::new();
@@ -182,6 +184,7 @@ impl Batch {
                 break;
             }
         }
+        // The choice of a region needs current routes.
         for Item { key, .. } in self.items.iter().filter(|item| item.key.info.area.is_some()) {
             self.client.engine.refresh_routes(key.info.spec.class);
         }
@@ -239,13 +242,14 @@ impl Batch {
         let session = engine.session(engine.deadline(self.deadline)).await?;
         self.send_open(round, verdicts).await?;
 
-        // A session ends early when the calendar catches up after an outage. The refused operations
-        // have stored nothing.
+        // Nodes can end a session earlier than the client expects, when the cluster's date catches
+        // up after an outage. The refused operations have stored nothing, so they are sent again in
+        // a new session.
         let has_ended = |verdict: &mut Result<_, _>| {
             matches!(verdict, Err(Error::Request(RequestError::SessionExpired)))
         };
         if round.iter().filter_map(|at| verdicts[*at].take_if(has_ended)).count() > 0 {
-            self.client.engine.renounce(&session);
+            self.client.engine.drop_session(&session);
             if let Err(error) = self.send_open(round, verdicts).await {
                 for verdict in verdicts.iter_mut() {
                     verdict.get_or_insert_with(|| Err(error.clone()));
@@ -253,8 +257,9 @@ impl Batch {
             }
         }
 
-        // Another client may have changed a type or a counter since the read. Only an addition may
-        // pass later writes of its key.
+        // Another client may have changed a type or a counter since the read. An operation that was
+        // refused for that is repeated by itself, with a new read. That puts it after the later
+        // writes of its key, which is harmless only for an addition.
         for at in unread {
             if let (Item { key, operation: Some(operation), .. }, Some(Err(Error::Request(error)))) =
                 (&self.items[at], &verdicts[at])
@@ -312,6 +317,7 @@ impl Batch {
         let responses = self.send_request(&session, gets, Repeat::Reads, deadline).await.response;
 
         let mut left = Vec::new();
+        // Reads that did not fit are repeated only if others succeeded, so that the loop ends.
         let has_read = responses.iter().any(Result::is_ok);
         for (at, response) in some.iter().zip(responses) {
             if has_read && response.as_ref().is_err_and(is_for_another_response) {
@@ -367,7 +373,7 @@ impl Batch {
         let deadline = engine.deadline(self.deadline);
         let session = engine.session(deadline).await?;
         if engine.settings.sessionless {
-            return self.let_nodes_mint(left, operate, &session, verdicts).await;
+            return self.send_sessionless(left, operate, &session, verdicts).await;
         }
 
         // Bind as many operations as fit into one request. None overtakes a postponed one of its
@@ -399,7 +405,7 @@ impl Batch {
                 }
                 Err(BindError::EarlierOpen) => later.push(*at),
                 Err(BindError::SessionOver) => {
-                    engine.renounce(&session);
+                    engine.drop_session(&session);
                     later.push(*at);
                 }
                 Err(BindError::Refused(error)) => verdicts[*at] = Some(Err(error.into())),
@@ -422,33 +428,35 @@ impl Batch {
             .iter()
             .map(|open| BatchItem::Write(engine.marked(open.operation.request_with_fallback(true))))
             .collect();
-        let Reply { response: responses, has_rival } =
+        let Reply { response: responses, has_unknown_attempt } =
             self.send_request(&session, requests, Repeat::CountsOnce, deadline).await;
+        // Close each operation, and collect those that must be sent again without the session.
         let mut crowded = Vec::new();
         let mut superseded = Vec::new();
         for ((at, mut open), response) in sent.into_iter().zip(open).zip(responses) {
             let Item { key, operation, .. } = &self.items[at];
-            // A put that is dated again would win over the later ones of its key, so they are
-            // repeated after it.
+            // A put that has lost against a later timestamp is sent again, and gets a new one. It
+            // would then win over the later puts of its key in this batch, so they are repeated
+            // after it.
             let must_follow = response.is_ok()
                 && superseded.contains(&&key.place)
                 && operation.as_ref().is_some_and(|operation| !operation.binds_counters());
             let next = match (&response, operation) {
                 (Err(Error::Request(refusal)), Some(operation)) => {
-                    Fallback::after(refusal, operation, has_rival)
+                    Fallback::after(refusal, operation, has_unknown_attempt)
                 }
                 _ => None,
             };
             superseded.extend(matches!(next, Some(Fallback::DateAfter(_))).then_some(&key.place));
-            // The outcome of a write that must keep its date stays unknown, and its caller can
-            // repeat it.
+            // `KeepDate` means that the write may be stored already. Its outcome stays unknown, and
+            // its caller can repeat it.
             if must_follow || next.is_some_and(|next| next != Fallback::KeepDate) {
                 crowded.push(at);
             }
-            verdicts[at] = Some(close(&mut open, response, has_rival));
+            verdicts[at] = Some(close(&mut open, response, has_unknown_attempt));
         }
         while !crowded.is_empty() {
-            crowded = self.let_nodes_mint(&crowded, fallback, &session, verdicts).await?;
+            crowded = self.send_sessionless(&crowded, fallback, &session, verdicts).await?;
         }
         Ok(later)
     }
@@ -463,9 +471,9 @@ impl Batch {
         Ok(())
     }
 
-    /// Sends as many operations as possible, without binding them: nodes mint their dots. Returns
+    /// Sends as many operations as possible, without binding them: nodes make their deltas. Returns
     /// the rest.
-    async fn let_nodes_mint(
+    async fn send_sessionless(
         &self,
         left: &[usize],
         request: fn(&Intent<'_>) -> Operate,
@@ -485,6 +493,7 @@ impl Batch {
         let responses =
             self.send_request(session, requests, Repeat::CountsAgain, deadline).await.response;
         for (at, response) in now.iter().zip(responses) {
+            // If the bound form may have been stored, a refusal of this form must not hide that.
             let is_unknown =
                 matches!(&verdicts[*at], Some(Err(error)) if error.may_have_happened());
             if !response
@@ -505,7 +514,7 @@ impl Batch {
         repeat: Repeat,
         deadline: Instant,
     ) -> Reply<Vec<Result<ClientResponse, Error>>> {
-        self.client.engine.revive_lost();
+        self.client.engine.reconnect_lost();
         let count = items.len();
         let request = ClientRequest::Batch(items);
         let is_shown = self.items.iter().any(|item| item.operation.is_none());
@@ -520,13 +529,13 @@ impl Batch {
             if may_move { result.and_then(served) } else { result }
         };
         let error = match self.client.engine.reply_judged(session.grant(), call, judge).await {
-            Ok(Reply { response, has_rival }) => match responses(response, count) {
-                Ok(response) => return Reply { response, has_rival },
+            Ok(Reply { response, has_unknown_attempt }) => match responses(response, count) {
+                Ok(response) => return Reply { response, has_unknown_attempt },
                 Err(error) => error,
             },
             Err(failure) => failure.into_error(None),
         };
-        Reply { response: vec![Err(error); count], has_rival: false }
+        Reply { response: vec![Err(error); count], has_unknown_attempt: false }
     }
 }
 
@@ -586,7 +595,7 @@ fn responses(
 fn close(
     open: &mut OpenGuard,
     response: Result<ClientResponse, Error>,
-    has_rival: bool,
+    has_unknown_attempt: bool,
 ) -> Result<BatchResponse, Error> {
     let error = match response.and_then(written) {
         Ok(written) => {
@@ -595,7 +604,7 @@ fn close(
         }
         Err(error) => error,
     };
-    let unknown = has_rival || error.may_have_happened();
+    let unknown = has_unknown_attempt || error.may_have_happened();
     open.decide(if unknown { Verdict::Unknown } else { Verdict::Refused });
     Err(if unknown { Error::unknown(Some(&open.operation), &error) } else { error })
 }

@@ -21,7 +21,7 @@ use crate::retry::RetryBudget;
 use crate::session::StoredSession;
 use crate::slots::SequenceSlots;
 use crate::transport::{
-    Clock, Dial, Fetching, Greeting, Pool, RegionOrder, RouteTable, TokenSource, Tokens,
+    Clock, Dial, Fetching, HelloFields, Pool, RegionOrder, RouteTable, TokenSource, Tokens,
     TraceSource,
 };
 use crate::url::ClusterUrl;
@@ -114,9 +114,9 @@ impl Builder {
         Self { session: Some(session), ..self }
     }
 
-    /// Lets nodes mint the dots of writes. Such a write may count twice, and the client does not
-    /// retry it once it may have been stored. Only for programs that cannot keep any state; all
-    /// others should use a session.
+    /// Sends writes without a session, so that nodes give them their identities. Such a write may
+    /// count twice, and the client does not retry it once it may have been stored. Only for
+    /// programs that cannot keep any state; all others should use a session.
     #[must_use]
     pub fn sessionless(self) -> Self {
         Self { sessionless: true, ..self }
@@ -237,7 +237,7 @@ impl Builder {
                 pins_keyspaces: self.pins_keyspaces,
                 level: self.level,
             },
-            pool: Pool::new(dial, Greeting { tokens, software: self.software }, clock.clone())
+            pool: Pool::new(dial, HelloFields { tokens, software: self.software }, clock.clone())
                 .traced_by(self.trace_source),
             clock,
             slots: SequenceSlots::new(rng.next_u64()),
@@ -274,5 +274,6 @@ fn token_in(file: &Path) -> Result<String, String> {
     Ok(String::from_utf8(bytes).map_err(|_| wrong("the file is not UTF-8 text"))?.trim().to_owned())
 }
 
-/// Guess: longer than a node takes to notice that another one is gone.
+/// Guess: longer than a node takes to notice that another one is gone. With less, requests fail
+/// that a failover would have saved. With more, callers wait longer for the error of an outage.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);

@@ -84,5 +84,6 @@ impl Keyspace {
     }
 }
 
-/// Guess: enough to hide most round trips, while full pages still arrive within their deadline.
+/// Partitions that are scanned at a time. Guess: with fewer, the listing waits for more round
+/// trips. With more, full pages share the bandwidth and can miss their deadline.
 const PARTITIONS_IN_FLIGHT: usize = 16;

@@ -1,8 +1,9 @@
 //! Keeps the digits of numbers that were read as `f64`, and are written back unchanged.
 //!
-//! Shape: a number is unchanged if the read had the same `f64` under the same names. Positions in
-//! arrays do not matter, so elements can move. Numbers that share an `f64` are matched in their
-//! order.
+//! An application that reads a document, changes one field and writes it back would otherwise round
+//! the long numbers in all other fields. A number is unchanged if the read had the same `f64` under
+//! the same names. Positions in arrays do not matter, so elements can move. Numbers that share an
+//! `f64` are matched in their order.
 //! Source: docs/reference/rules/documents.md#values-that-are-not-json.
 //! Invariant: a number of any other type is written as it is, because its caller can see all its
 //! digits.
@@ -26,6 +27,7 @@ pub(super) fn json_after<T: Serialize + ?Sized>(
     value: &T,
 ) -> Result<String, Error> {
     let plain = json_text(value)?;
+    // Collect the text of each number that was read.
     let mut stored = BTreeMap::<NumberId, VecDeque<&str>>::new();
     for one in read.iter().rev().filter(|one| one.content_type == ContentType::Json) {
         let text = str::from_utf8(&one.bytes).unwrap_or_default();
@@ -37,6 +39,7 @@ pub(super) fn json_after<T: Serialize + ?Sized>(
         return Ok(plain);
     }
 
+    // Encode the value again with a mark before each `f64`, and put the stored text in its place.
     let mut serializer = Serializer::with_formatter(Vec::new(), FloatMarker);
     value.serialize(&mut serializer).map_err(wrong)?;
     let marked = String::from_utf8(serializer.into_inner()).map_err(wrong)?;
@@ -69,6 +72,7 @@ fn numbers(text: &str) -> Vec<(NumberId, Range<usize>)> {
             b'{' => outer.push(names),
             b'}' => names = outer.pop().unwrap_or_default(),
             b'"' => {
+                // Find the end of the string, and skip each escaped character.
                 while let Some((_, b'\\')) = bytes.find(|(_, byte)| matches!(byte, b'"' | b'\\')) {
                     bytes.next();
                 }

@@ -1,8 +1,10 @@
 //! The engine: it carries a request from its first attempt to its response, and keeps the session
 //! that all requests share.
 //!
-//! `retry` decides and `transport` sends; the engine adds timers and locks. No lock is held across
-//! an await.
+//! Most requests succeed in `first_attempt`, and never get here. For the others, `reply_retried`
+//! chooses the nodes, and `drive_after` is the loop that starts attempts and waits for them. A
+//! *hedge* is a second attempt beside one that is still running. `retry` decides and `transport`
+//! sends; the engine adds timers and locks. No lock is held across an await.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -100,7 +102,7 @@ pub(super) struct Call {
     pub(super) again: bool,
     /// Whether a second node gets the request after a few usual latencies.
     pub(super) is_hedged_early: bool,
-    /// False for a read that only prepares a write.
+    /// Whether the application gets the result. False for a read that only prepares a write.
     pub(super) is_shown: bool,
 }
 
@@ -129,23 +131,24 @@ struct OpenAttempt {
     /// Its number within the request, from 1.
     number: u32,
     target: Arc<Target>,
-    left: Left,
+    sent_flag: SentFlag,
 }
 
 impl OpenAttempt {
-    fn has_left(&self) -> bool {
-        self.left.load(Ordering::Relaxed)
+    fn is_sent(&self) -> bool {
+        self.sent_flag.load(Ordering::Relaxed)
     }
 }
 
 /// Set once an attempt may have reached its node.
-pub(super) type Left = Arc<AtomicBool>;
+pub(super) type SentFlag = Arc<AtomicBool>;
 
 /// The response to one attempt of a request.
 pub(super) struct Reply<T> {
     pub(super) response: T,
-    /// Whether another attempt may have been stored.
-    pub(super) has_rival: bool,
+    /// Whether another attempt of the request may have been stored. A refusal in this response is
+    /// then not final.
+    pub(super) has_unknown_attempt: bool,
 }
 
 /// A failed request.
@@ -210,7 +213,7 @@ impl Engine {
             .map_err(|failure| failure.into_error(None))
         {
             Err(Error::Request(RequestError::SessionExpired)) => {
-                self.renounce(&session);
+                self.drop_session(&session);
                 self.session(deadline).await.map(drop)
             }
             verdict => verdict.map(drop),
@@ -248,7 +251,7 @@ impl Engine {
     }
 
     /// Drops `session`, because a node does not accept it any more.
-    pub(super) fn renounce(&self, session: &Arc<SharedSession>) {
+    pub(super) fn drop_session(&self, session: &Arc<SharedSession>) {
         let mut current = locked(&self.session);
         if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, session)) {
             *current = None;
@@ -277,6 +280,8 @@ impl Engine {
         judge: impl Fn(Result<ClientResponse, End>) -> Result<T, End> + Copy + Send + Sync,
         first: Option<FirstAttempt<'_, T>>,
     ) -> Result<Reply<T>, Failure> {
+        // Choose the nodes, and the rules for trying them. `home_count` is set if the request may
+        // fail over to another region.
         let (candidates, home_count) = self.nodes_for(call, grant.actor);
         let began = first.as_ref().map_or_else(|| self.clock.instant(), |first| first.began);
         let nodes_count = u32::try_from(candidates.targets.len()).unwrap_or(u32::MAX);
@@ -299,10 +304,12 @@ impl Engine {
                 if watch.cursor.is_some() { attempts.one_by_one() } else { attempts.once_each() };
         }
 
+        // Define one attempt. Without regions it is just `pool.call`. With them, a read must also
+        // show this client's earlier writes, which another region may have taken (`own_writes`).
         let has_regions = self.own_writes.is_enabled();
         let is_guarded = has_regions && call.is_shown && matches!(call.repeat, Repeat::Reads);
         let stale_read = &Mutex::new(None);
-        let send = |target: Arc<Target>, left: Left| async move {
+        let send = |target: Arc<Target>, sent_flag: SentFlag| async move {
             // An address does not tell the region, because DNS or a load balancer can move it.
             let connection =
                 if has_regions { Some(self.pool.connection(&target, grant).await?) } else { None };
@@ -315,14 +322,14 @@ impl Engine {
             let sent = raised.as_ref().map_or(request, |read| &read.request);
             if has_regions && raised.is_none() {
                 // Boxed, because every request would otherwise copy the size of this future.
-                Box::pin(self.carry_own_writes(&target, grant, call, &left)).await?;
+                Box::pin(self.repair_own_writes(&target, grant, call, &sent_flag)).await?;
             }
             let sent = || ClientCall {
                 deadline_ms: self.deadline_ms(call.deadline),
                 request: sent.clone(),
             };
             let began = self.clock.instant();
-            let mut result = self.pool.call(&target, grant, sent, &left).await;
+            let mut result = self.pool.call(&target, grant, sent, &sent_flag).await;
             self.note_result(call, &target, &result, began);
             if let Some(read) = raised {
                 result = self.own_writes.conclude(&read, result);
@@ -333,6 +340,7 @@ impl Engine {
             if has_regions && let Ok(response) = &result {
                 self.own_writes.note(request, response, region, self.clock.instant());
             }
+            // If another region has served the request, later requests go there first.
             let may_move = home_count.is_some() && result.is_ok();
             let result = judge(result);
             if may_move
@@ -345,12 +353,13 @@ impl Engine {
             }
             result
         };
+        // Make the attempts. `stale` is reported once; later reads accept what the region has.
         let reply = self.drive_after(first, attempts, targets, send).await;
         if let Err(failure) = &reply
             && matches!(failure.give_up.response, Some(RequestError::Stale { .. }))
             && let Some(read) = locked(stale_read).take()
         {
-            self.own_writes.waive(&read);
+            self.own_writes.accept_missing(&read);
         }
         reply
     }
@@ -389,7 +398,7 @@ impl Engine {
 
     /// Reconnects to lost nodes in the background. Otherwise a request would have to wait to find
     /// out whether a node is back.
-    pub(super) fn revive_lost(self: &Arc<Self>) {
+    pub(super) fn reconnect_lost(self: &Arc<Self>) {
         if !self.pool.has_due() {
             return;
         }
@@ -424,8 +433,8 @@ impl Engine {
         self.spawn_refresh(class);
     }
 
-    /// Does the same, and waits a moment for the first routes. A command that makes only one
-    /// request would otherwise always send it to the first configured address.
+    /// Requests the routes like `refresh_routes`, and waits a moment for the first ones. A command
+    /// that makes only one request would otherwise always send it to the first configured address.
     pub(super) async fn learn_members(self: &Arc<Self>, class: ReplicationClass) {
         let is_first = self.routes.is_empty();
         if let Some(refresh) = self.spawn_refresh(class)
@@ -455,7 +464,7 @@ impl Engine {
         &self,
         attempts: Attempts,
         targets: &[Arc<Target>],
-        start: impl Fn(Arc<Target>, Left) -> F,
+        start: impl Fn(Arc<Target>, SentFlag) -> F,
     ) -> Result<Reply<T>, Failure> {
         self.drive_after(None, attempts, targets, start).await
     }
@@ -466,7 +475,7 @@ impl Engine {
         first: Option<FirstAttempt<'_, T>>,
         mut attempts: Attempts,
         targets: &[Arc<Target>],
-        start: impl Fn(Arc<Target>, Left) -> F,
+        start: impl Fn(Arc<Target>, SentFlag) -> F,
     ) -> Result<Reply<T>, Failure> {
         let mut tried = Vec::new();
         let mut open = Vec::new();
@@ -474,23 +483,25 @@ impl Engine {
         let mut started_count = 0;
         let mut was_hedged = false;
         let mut failed = None;
-        if let Some(FirstAttempt { target, left, began, result }) = first {
+        // Enter the attempt that has begun without this loop, as if the loop had started it.
+        if let Some(FirstAttempt { target, sent_flag, began, result }) = first {
             let step = attempts.step(began, &mut locked(&self.budget));
             debug_assert_eq!(step, Step::Start);
             started_count = 1;
             tried.extend(targets.iter().position(|other| *other == target));
-            open.push(OpenAttempt { number: 1, target, left });
+            open.push(OpenAttempt { number: 1, target, sent_flag });
             running.push((1, Box::pin(Either::Left(result))));
         }
 
         loop {
             let now = self.clock.instant();
-            attempts.note_left(open.iter().map(|attempt| u32::from(attempt.has_left())).sum());
+            attempts.note_left(open.iter().map(|attempt| u32::from(attempt.is_sent())).sum());
             let step = attempts.step(now, &mut locked(&self.budget));
 
             match step {
                 Step::Start => {
-                    // When all nodes are slow, an early hedge says nothing against the first one.
+                    // An ordinary hedge counts against the silent nodes. An early one does not yet,
+                    // because all nodes may be slow. See `note_overtaken`.
                     if !attempts.is_early_hedge() {
                         self.note_silence(&open, now);
                     }
@@ -501,11 +512,12 @@ impl Engine {
                     if started_count > 1 {
                         report_attempt(started_count, &target, failed.take());
                     }
-                    let left = Left::default();
-                    let attempt = start(Arc::clone(&target), Arc::clone(&left));
-                    open.push(OpenAttempt { number: started_count, target, left });
+                    let sent_flag = SentFlag::default();
+                    let attempt = start(Arc::clone(&target), Arc::clone(&sent_flag));
+                    open.push(OpenAttempt { number: started_count, target, sent_flag });
                     running.push((started_count, Box::pin(Either::Right(attempt))));
                 }
+                // This is the pause between two attempts.
                 Step::Wait(until) if running.is_empty() => {
                     sleep_until(self.clock.host(until)).await
                 }
@@ -526,10 +538,12 @@ impl Engine {
                             if attempts.is_early_hedge() && number == started_count {
                                 self.note_overtaken(&open);
                             }
-                            let is_open = open.iter().any(OpenAttempt::has_left);
+                            // The other attempts are dropped, but one that was sent may still be
+                            // stored.
+                            let is_open = open.iter().any(OpenAttempt::is_sent);
                             return Ok(Reply {
                                 response,
-                                has_rival: is_open || attempts.may_have_happened(),
+                                has_unknown_attempt: is_open || attempts.may_have_happened(),
                             });
                         }
                         Err(end) => {
@@ -548,7 +562,8 @@ impl Engine {
         }
     }
 
-    /// Notes that an early hedge has got its response before these attempts.
+    /// Counts it against the nodes of these attempts that an early hedge has got its response
+    /// first.
     fn note_overtaken(&self, open: &[OpenAttempt]) {
         let now = self.clock.instant();
         for attempt in open {
@@ -566,7 +581,7 @@ impl Engine {
             end,
             End::NotSent | End::Lost | End::Responded(RequestError::WrongRegion { .. })
         ) {
-            self.routes.doubt(now);
+            self.routes.mark_outdated(now);
         }
         attempts.ended(now, end, &mut *rng);
     }
@@ -575,7 +590,7 @@ impl Engine {
     fn note_silence(&self, open: &[OpenAttempt], now: Instant) {
         for attempt in open {
             let mut rng = locked(&self.rng);
-            if attempt.has_left() {
+            if attempt.is_sent() {
                 self.pool.silent(&attempt.target, now, &mut rng);
             } else {
                 self.pool.ended(&attempt.target, &End::NotSent, now, &mut rng);
@@ -596,9 +611,9 @@ impl Engine {
     /// Returns the time limit for the node. It is a little shorter than the remaining time, so that
     /// the node's response still arrives in time.
     pub(super) fn deadline_ms(&self, deadline: Instant) -> u32 {
-        let left = deadline.since(self.clock.instant());
-        let left = left.saturating_sub((left / 10).min(RESPONSE_TRANSIT));
-        u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1)
+        let remaining = deadline.since(self.clock.instant());
+        let limit = remaining.saturating_sub((remaining / 10).min(RESPONSE_TRANSIT));
+        u32::try_from(limit.as_millis()).unwrap_or(u32::MAX).max(1)
     }
 }
 

@@ -137,7 +137,7 @@ impl Snapshot {
             self.key.check_target(self, &operation)?;
         }
         self.key.check_lifetime(self, &operation)?;
-        let operation = self.key.timed_after(self, operation);
+        let operation = self.key.with_expiry_of(self, operation);
         let span = self.key.span(spans::name_of(&operation));
         spans::traced(span, self.key.apply(operation, &self.observed)).await
     }

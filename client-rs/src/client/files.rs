@@ -1,7 +1,9 @@
 //! Files, stored as chunks in ordinary keys. All clients share the format.
 //!
-//! Source: docs/formats/files.md.
-//! Invariant: a manifest is written after its chunks, and deleted before them.
+//! A file has one key for each chunk, and one for its *manifest*, which lists the hashes of the
+//! chunks. Source: docs/formats/files.md.
+//! Invariant: a manifest is written after its chunks, and deleted before them, so a reader that
+//! finds it finds a whole file.
 
 mod format;
 mod upload;
@@ -298,6 +300,8 @@ impl Files {
         let mut walk = Walk::new(self.collection.scan().prefix(prefix).level(Level::Each));
         let mut deleted_count = 0;
         while let Some(StemKeys { stem, has_manifest, mut uploads }) = walk.next().await? {
+            // The usual file has the chunks of one upload, and needs no read. Recent uploads may
+            // still be running.
             let is_one_file = has_manifest && uploads.len() == 1;
             uploads.retain(|upload| !format::is_aged(upload, now, SPARED_HOURS));
             if is_one_file || uploads.is_empty() {
@@ -349,7 +353,8 @@ impl Files {
         Ok(keys)
     }
 
-    /// Returns a key whose writes are strict. A reader could miss a chunk that a fallback holds.
+    /// Returns a key whose writes are strict. After a sloppy write, a reader could miss a chunk
+    /// that only a fallback node holds.
     fn key(&self, key: impl crate::ToKey) -> Result<Key, Error> {
         Ok(self.collection.key(key)?.changed(|options| options.quorum = Some(QuorumMode::Strict)))
     }

@@ -13,21 +13,21 @@ use shoal_protocol::client::{ClientCall, ClientResponse, SessionGrant};
 use shoal_protocol::time::Instant;
 use tokio::time::timeout_at;
 
-use super::engine::{Call, Engine, Failure, Left, Reply};
+use super::engine::{Call, Engine, Failure, Reply, SentFlag};
 use crate::retry::End;
 use crate::transport::{Target, locked};
 
 /// An attempt that has begun without the retry engine, and has not succeeded yet.
 pub(super) struct FirstAttempt<'a, T> {
     pub(super) target: Arc<Target>,
-    pub(super) left: Left,
+    pub(super) sent_flag: SentFlag,
     pub(super) began: Instant,
     pub(super) result: BoxFuture<'a, Result<T, End>>,
 }
 
 impl Engine {
-    /// Sends a request as `send_request` does, but `judge` decides which results of an attempt
-    /// count as the response, and so end the request.
+    /// Sends a request until there is a response. `judge` gets the result of each attempt: `Ok`
+    /// ends the request, and `Err` leaves the next step to the rules for retries.
     pub(super) async fn reply_judged<T: Send>(
         &self,
         grant: SessionGrant,
@@ -40,42 +40,47 @@ impl Engine {
             return Box::pin(self.reply_retried(grant, &call, judge, None)).await;
         };
 
-        let left = Left::default();
+        let sent_flag = SentFlag::default();
         let mut attempt = pin!(async {
             let sent = || ClientCall {
                 deadline_ms: self.deadline_ms(call.deadline),
                 request: call.request.clone(),
             };
-            let result = self.pool.call(&target, grant, sent, &left).await;
+            let result = self.pool.call(&target, grant, sent, &sent_flag).await;
             self.note_result(&call, &target, &result, began);
             judge(result)
         });
-        let patience = self.patience(&call, began);
+        // Wait for it by itself. After an error or silence, hand it over to the retry engine.
+        let time_alone = self.time_alone(&call, began);
         let result: BoxFuture<'_, _> =
-            match timeout_at(self.clock.host(began + patience), &mut attempt).await {
+            match timeout_at(self.clock.host(began + time_alone), &mut attempt).await {
                 Ok(Ok(response)) => {
                     self.pool.on_response(&target);
                     locked(&self.budget).earn();
-                    return Ok(Reply { response, has_rival: call.again });
+                    return Ok(Reply { response, has_unknown_attempt: call.again });
                 }
                 Ok(Err(end)) => Box::pin(std::future::ready(Err(end))),
                 Err(_silence) => Box::pin(attempt),
             };
 
-        let first =
-            FirstAttempt { target: Arc::clone(&target), left: Arc::clone(&left), began, result };
+        let first = FirstAttempt {
+            target: Arc::clone(&target),
+            sent_flag: Arc::clone(&sent_flag),
+            began,
+            result,
+        };
         Box::pin(self.reply_retried(grant, &call, judge, Some(first))).await
     }
 
-    /// Returns how long the first attempt runs without the retry engine. That would start no second
-    /// attempt within this time.
-    fn patience(&self, call: &Call, now: Instant) -> Duration {
+    /// Returns how long the first attempt runs without the retry engine. The engine would start no
+    /// second attempt within this time, so skipping it changes nothing.
+    fn time_alone(&self, call: &Call, now: Instant) -> Duration {
         let time_limit = call.deadline.since(now);
-        self.hedge_delay(call).min(time_limit / PATIENCE_PART).min(PATIENCE_MAX)
+        self.hedge_delay(call).min(time_limit / TIME_ALONE_PART).min(TIME_ALONE_MAX)
     }
 }
 
 /// The engine hedges after a seventh of the time limit at the earliest.
-const PATIENCE_PART: u32 = 8;
+const TIME_ALONE_PART: u32 = 8;
 /// The engine tries the next node after this, if there is no connection to the first.
-const PATIENCE_MAX: Duration = Duration::from_millis(250);
+const TIME_ALONE_MAX: Duration = Duration::from_millis(250);

@@ -110,8 +110,9 @@ impl Client {
             idempotency_key,
         };
         match self.group_request(request(Some(key))).await {
-            // No attempt was applied. A node finds a fitting key faster than a busy group outdates
-            // it.
+            // The idempotency key's timestamp was not accepted, so no attempt was applied. The node
+            // now chooses the key: for a busy group, one from this client could be too old again
+            // when it arrives.
             Err(Error::Request(RequestError::IdempotencyKeyRefused { .. })) => {
                 self.group_request(request(None)).await.map(drop)
             }

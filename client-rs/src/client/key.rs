@@ -128,8 +128,9 @@ impl Key {
         error.in_key(&self.place.collection, &self.place.key)
     }
 
-    /// A context names its keyspace only in a hash. So a node takes one from before a drop for that
-    /// of another key.
+    /// Reports `keyspace_gone` in place of `context_mismatch` if the keyspace was dropped and
+    /// created again. A context names its keyspace only in a hash, so a node takes one from before
+    /// the drop for that of another key.
     fn explain_mismatch(&self, error: Error) -> Error {
         match (error, self.info.predecessor()) {
             (Error::Request(RequestError::ContextMismatch), Some(predecessor)) => {
@@ -208,6 +209,7 @@ impl Key {
 
     async fn read_with(&self, mut options: Options) -> Result<Snapshot, Error> {
         let engine = &self.client.engine;
+        // The read must show at least what this handle has read or written before.
         if options.min_ctx.is_none() {
             let seen = locked(&self.shared.seen).clone();
             options.min_ctx = self.with_own_write(seen);
@@ -258,6 +260,7 @@ impl Key {
         let is_patch = matches!(operation, Operation::Patch(_));
         let needs_read =
             if is_patch { operation.needs_read(conflict) } else { operation.observes() };
+        // Most writes need no read. If the node finds that this one did, it continues below.
         if !needs_read && !operation.needs_document(conflict) && !self.adds_with_lifetime(operation)
         {
             match self.apply(operation.clone(), &Observed::default()).await {
@@ -284,8 +287,8 @@ impl Key {
         self.operate_on_current(&read, operation).await
     }
 
-    /// Reads the key for a write. A weak or sloppy write gets `None` as soon as a node reports that
-    /// it lacks a quorum, or after half of its deadline.
+    /// Reads the key for a write. A weak write (with a lowered `w`) or a sloppy one gets `None` as
+    /// soon as a node reports that it lacks a quorum, or after half of its deadline.
     ///
     /// # Errors
     /// As for [`read`](Self::read).
@@ -309,12 +312,13 @@ impl Key {
     }
 
     /// Applies an operation for which no quorum could be read: to what one replica has, or else as
-    /// concurrent with all content. A removal would then do nothing, so a node must bind it.
+    /// concurrent with all content. A removal would then do nothing, so a node must apply it to its
+    /// own state.
     async fn operate_unread(&self, operation: Operation) -> Result<Written, Error> {
         match Box::pin(self.r(1).read_before_write()).await? {
             Some(read) => Box::pin(self.apply(operation, read.observed())).await,
             None if operation.removes_seen(Conflict::Lww) => {
-                Box::pin(self.client.engine.apply_unread(self, &self.timed(operation))).await
+                Box::pin(self.client.engine.apply_unread(self, &self.with_expiry(operation))).await
             }
             None => Box::pin(self.apply(operation, &Observed::default())).await,
         }
@@ -341,9 +345,10 @@ impl Key {
         Ok(check_within(read.observed().object.document_lifetime(conflict, wall), wanted)?)
     }
 
-    /// Applies an operation to a read that the caller has not seen. So a removal may take later
-    /// additions, too. On a busy crowded key it could not succeed otherwise. A patch also replaces
-    /// the types that were written since.
+    /// Applies an operation on the basis of a read that the client has made by itself. If the key's
+    /// counters or types have changed since, a node applies the operation to its own state instead.
+    /// The caller never saw the read, so it is fine to remove later content, too. On a busy key,
+    /// the operation might otherwise never succeed.
     async fn operate_on_current(
         &self,
         read: &Snapshot,
@@ -351,7 +356,7 @@ impl Key {
     ) -> Result<Written, Error> {
         match self.apply(operation.clone(), read.observed()).await {
             Err(Error::Request(error)) if is_outdated(operation, &error) => {
-                let operation = self.timed(operation.clone());
+                let operation = self.with_expiry(operation.clone());
                 let written = Box::pin(self.client.engine.apply_unread(self, &operation)).await?;
                 *locked(&self.shared.seen) = Some(written.context.clone());
                 Ok(written)
@@ -377,7 +382,7 @@ impl Key {
         operation: Operation,
         observed: &Observed,
     ) -> Result<Written, Error> {
-        let operation = self.timed(operation);
+        let operation = self.with_expiry(operation);
         let written = self.client.engine.apply(self, &operation, observed).await?;
         *locked(&self.shared.seen) = Some(written.context.clone());
         Ok(written)
@@ -399,22 +404,23 @@ impl Key {
     }
 
     /// Adds the handle's expiry to register values without one.
-    pub(super) fn timed(&self, mut operation: Operation) -> Operation {
+    pub(super) fn with_expiry(&self, mut operation: Operation) -> Operation {
         operation.expire_by_default(self.expiry());
         operation
     }
 
     /// Adds the handle's expiry to register values without one, or else the expiry that `read` has
     /// shown.
-    pub(super) fn timed_after(&self, read: &Snapshot, operation: Operation) -> Operation {
-        let mut operation = self.timed(operation);
+    pub(super) fn with_expiry_of(&self, read: &Snapshot, operation: Operation) -> Operation {
+        let mut operation = self.with_expiry(operation);
         if let Some(lifetime) = read.lifetime().filter(|_| !self.options.is_lifetime_new) {
             lifetime.keep_in(&mut operation);
         }
         operation
     }
 
-    /// Returns whether `operation` will leave expiry marks, which must replace the earlier ones.
+    /// Returns whether `operation` adds to a field and gives that a lifetime. It must then read
+    /// first, to replace the field's earlier lifetime.
     fn adds_with_lifetime(&self, operation: &Operation) -> bool {
         (self.options.expires_in.is_some() || self.info.spec.ttl_s().is_some())
             && operation.patches_by_adding()
@@ -445,8 +451,8 @@ pub(super) fn lacks_quorum(error: &Error) -> bool {
     matches!(error.code(), "unavailable" | "stale" | "timeout")
 }
 
-/// Returns whether a change of fields was refused for content that it would replace after a read:
-/// other types, or edits.
+/// Returns whether a change of fields was refused for content that it would replace after a read: a
+/// value of another type, or additions to a number or an array.
 pub(super) fn is_cured_by_read(operation: &Operation, error: &RequestError) -> bool {
     matches!(operation, Operation::Patch(_) | Operation::MapUpdate { .. })
         && matches!(error, RequestError::CounterChanged | RequestError::WrongType { .. })

@@ -46,7 +46,7 @@ pub struct Lock {
 /// A lock that this client has acquired. Dropping it releases the lock in the background, as long
 /// as the runtime runs. So call `release` before the program ends.
 ///
-/// A process can stand still between a check of its lease and its next write. So pass `fence` with
+/// A process can be paused between a check of its lease and its next write. So pass `fence` with
 /// everything that the lock protects, for example with [`Versioned::fenced`].
 ///
 /// ```
@@ -100,6 +100,8 @@ impl Lock {
     async fn request(self) -> Result<Lease, Error> {
         let lease_ms = u32::try_from(self.length.as_millis()).unwrap_or(u32::MAX);
         let length = Duration::from_millis(lease_ms.into());
+        // The lease counts from before the request, because a node may start it at any later
+        // moment.
         let mut requested_at = Instant::now();
         let acquire = Change::Acquire { value: self.holder.clone(), lease_ms };
         let (key, done) = self.key.apply_and_pin(acquire).await?;
@@ -164,7 +166,7 @@ impl Lock {
             };
             let Some(lease) = lease else { return Ok(()) };
 
-            let pause = Duration::from_millis((lease.lease_ms / 10).into()).min(LOOK_EVERY_MAX);
+            let pause = Duration::from_millis((lease.lease_ms / 10).into()).min(POLL_EVERY_MAX);
             match &mut changes {
                 Some(stream) => {
                     if let Ok(None) = timeout(pause, stream.next()).await {
@@ -272,6 +274,7 @@ async fn renew(key: Versioned, fence: Version, length: Duration, until: watch::S
                 until.send_modify(|until| *until = requested_at + length)
             }
             Ok(Err(error)) if may_pass(&error) => sleep(AGAIN_AFTER.min(length / 20)).await,
+            // The lease is lost, or the response came too late. Move its end into the past.
             Ok(_) | Err(_) => return until.send_modify(|until| *until = requested_at),
         }
     }
@@ -281,12 +284,14 @@ fn may_pass(error: &Error) -> bool {
     error.is_retryable() || matches!(error, Error::Unknown { .. })
 }
 
-/// Guess: longer than the usual pauses of processes and networks.
+/// Guess: longer than the usual pauses of processes and networks. A shorter lease is lost in such a
+/// pause, and a longer one blocks others for longer after its holder has died.
 const LENGTH_DEFAULT: Duration = Duration::from_secs(10);
 /// Time after which a renewal of a long lease begins again. Guess: far longer than the slowest
-/// useful round.
+/// useful round. Less could cut off renewals that would succeed, and more leaves fewer tries within
+/// the lease.
 const RENEWAL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// Pause after an error that may pass.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// Longest pause between two reads of a lock that is held.
-const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
+const POLL_EVERY_MAX: Duration = Duration::from_secs(1);

@@ -1,5 +1,6 @@
 //! Reads and writes of single keys: binding, sending and closing operations.
 //!
+//! The plain write is `apply_once`: bind the operation, send it, and tell the session the verdict.
 //! A write that its key refuses goes on in the form that `crate::write` names.
 //! The futures of the less usual ways are boxed, because every request would otherwise copy their
 //! size.
@@ -20,7 +21,7 @@ use shoal_protocol::time::Instant;
 use tracing::Instrument;
 
 use super::engine::{Call, Engine};
-use super::queues::Called;
+use super::queues::WaitEnd;
 use super::shared_session::{BindFailure, SharedSession};
 use super::{Client, Key};
 use crate::error::Error;
@@ -68,6 +69,7 @@ impl Engine {
     /// Reads one object. `options` replaces the key's own options.
     pub(super) async fn get(self: &Arc<Self>, key: &Key, options: &Options) -> Result<Read, Error> {
         let deadline = self.deadline(options.deadline);
+        // A consistent key is read through its Paxos proposer, unless the caller has chosen `r`.
         if key.info.spec.kind.has_versions() && options.r.is_none() {
             let ClientResponse::Got(got) = Box::pin(self.propose(key, None, deadline)).await?
             else {
@@ -77,7 +79,7 @@ impl Engine {
         }
 
         self.refresh_routes(key.info.spec.class);
-        self.revive_lost();
+        self.reconnect_lost();
         let place = key.place.clone();
         let min_ctx = options.min_ctx.clone();
         let request = ClientRequest::Data(DataRequest::Get(Get {
@@ -92,6 +94,7 @@ impl Engine {
             is_shown: !options.is_for_write,
             ..Call::new(request, Repeat::Reads, key.partition(), deadline)
         };
+        // `Ok(Err(_))` ends the request with this error, without trying further nodes.
         let can_fall_back = options.can_fall_back;
         let judge = move |result: Result<ClientResponse, End>| match result {
             Err(End::Responded(error @ RequestError::Unavailable { .. })) if can_fall_back => {
@@ -100,8 +103,8 @@ impl Engine {
             result => result.map(Ok),
         };
         let reply = self.reply_judged(session.grant(), call, judge).await;
-        let reply =
-            reply.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))?;
+        let reply = reply
+            .map_err(|failure| self.drop_outdated(&key.info, &session, failure.into_error(None)))?;
         if let ClientResponse::Got(got) = reply.response.map_err(Error::Request)? {
             read(&session, &self.clock, key, got)
         } else {
@@ -118,11 +121,11 @@ impl Engine {
     ) -> Result<Written, Error> {
         let deadline = self.deadline(key.options.deadline);
         self.refresh_routes(key.info.spec.class);
-        self.revive_lost();
+        self.reconnect_lost();
 
         let intent = key.intent(operation, observed);
         if self.settings.sessionless {
-            Box::pin(self.let_a_node_mint(key, with_totals(operate(&intent), observed), deadline))
+            Box::pin(self.send_sessionless(key, with_totals(operate(&intent), observed), deadline))
                 .await
         } else if operation.binds_counters() {
             Box::pin(self.apply_in_order(key, &intent, deadline)).await
@@ -138,7 +141,7 @@ impl Engine {
         operation: &Operation,
     ) -> Result<Written, Error> {
         let request = operate(&key.intent(operation, &Observed::default()));
-        self.let_a_node_mint(key, request, self.deadline(key.options.deadline)).await
+        self.send_sessionless(key, request, self.deadline(key.options.deadline)).await
     }
 
     /// Sends a bound operation. `again`: an earlier attempt may have been stored, so a refusal
@@ -172,21 +175,22 @@ impl Engine {
         deadline: Instant,
     ) -> Result<Written, Error> {
         let permit = match self.counter_queues.wait(intent, self.clock.host(deadline)).await {
-            Called::SendPermit(permit) => permit,
-            Called::Ended(verdict) => return verdict,
+            WaitEnd::SendPermit(permit) => permit,
+            WaitEnd::Ended(verdict) => return verdict,
         };
-        let Some((sum, riders)) = permit.gather(intent, self.clock.host(deadline)) else {
+        let Some((sum, combined)) = permit.combine(intent, self.clock.host(deadline)) else {
             return self.apply_in_session(key, intent, deadline).await;
         };
 
-        // The riders need their verdict even if this caller stops waiting.
+        // The additions that were combined with this one need their verdict even if this caller
+        // stops waiting, so a task of its own sends the sum.
         let engine = Arc::clone(self);
         let key = key.clone();
         let sending = async move {
             let verdict = engine
                 .apply_in_session(&key, &key.intent(&sum, &Observed::default()), deadline)
                 .await;
-            riders.end(&verdict);
+            combined.end(&verdict);
             drop(permit);
             verdict
         };
@@ -225,16 +229,18 @@ impl Engine {
     ) -> Result<Written, Error> {
         let session = self.session(deadline).await?;
         let region = || self.region_for(&key.info);
+        // Bind the operation. If this future is dropped, `open` still gives the session a verdict.
         let mut open =
             match session.bind(&self.clock, self.clock.host(deadline), intent, region).await {
                 Ok(open) => open,
                 Err(BindFailure::SessionOver) => {
-                    self.renounce(&session);
+                    self.drop_session(&session);
                     return Err(RequestError::SessionExpired.into());
                 }
                 Err(BindFailure::Error(error)) => return Err(error),
             };
 
+        // Send it, to as many nodes as it takes.
         open.sending();
         let write = self.marked(open.operation.request_with_fallback(must_win));
         let is_hedged_early = may_hedge(key, &write);
@@ -254,11 +260,15 @@ impl Engine {
             Err(failure) => {
                 let unknown = failure.give_up.may_have_happened;
                 open.decide(if unknown { Verdict::Unknown } else { Verdict::Refused });
+                // Some refusals have a remedy: a later timestamp, or sending without the session.
                 let date_after = |hlc| must_win && session.date_after(&self.clock, &key.place, hlc);
                 let next = next_form(intent, &failure.give_up, date_after);
                 let may_count_twice = unknown && failure.was_hedged;
-                let error =
-                    self.noticed(&key.info, &session, failure.into_error(Some(&open.operation)));
+                let error = self.drop_outdated(
+                    &key.info,
+                    &session,
+                    failure.into_error(Some(&open.operation)),
+                );
                 let second = match next {
                     None => return Err(error),
                     Some(NextForm::Repeated) => {
@@ -269,13 +279,16 @@ impl Engine {
                     Some(NextForm::Rebound) => {
                         Box::pin(self.apply_once(key, intent, deadline, false)).await
                     }
-                    // The application has not asked for a second attempt, and must not pay for it.
+                    // The doubt may come only from the client's own hedge. Another form could then
+                    // make the write count twice, so the application gets `unknown` and decides.
                     Some(NextForm::WithoutSession(_)) if may_count_twice => return Err(error),
                     Some(NextForm::WithoutSession(operate)) => {
                         let operate = with_totals(*operate, intent.observed);
-                        Box::pin(self.let_a_node_mint(key, operate, deadline)).await
+                        Box::pin(self.send_sessionless(key, operate, deadline)).await
                     }
                 };
+                // If the first form may have been stored, a refusal of the second must not hide
+                // that.
                 second.map_err(|second| {
                     if Fallback::reports_first(unknown, second.may_have_happened()) {
                         error
@@ -287,7 +300,9 @@ impl Engine {
         }
     }
 
-    async fn let_a_node_mint(
+    /// Sends an operation for which a node makes the delta. It is not repeated once it may be
+    /// stored.
+    async fn send_sessionless(
         &self,
         key: &Key,
         operate: Operate,
@@ -298,12 +313,12 @@ impl Engine {
         let call = Call::new(request, Repeat::CountsAgain, key.partition(), deadline);
         let response = self.send_request(session.grant(), call).await;
         response
-            .map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))
+            .map_err(|failure| self.drop_outdated(&key.info, &session, failure.into_error(None)))
             .and_then(minted)
     }
 
     /// Drops cached data that an error shows to be outdated.
-    pub(super) fn noticed(
+    pub(super) fn drop_outdated(
         &self,
         info: &KeyspaceInfo,
         session: &Arc<SharedSession>,
@@ -314,7 +329,7 @@ impl Engine {
         }
         if let Error::Request(RequestError::SessionExpired | RequestError::ForeignSession) = &error
         {
-            self.renounce(session);
+            self.drop_session(session);
         }
         error
     }

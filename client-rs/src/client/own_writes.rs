@@ -1,6 +1,9 @@
-//! The contexts of a client's recent writes. Reads name them, so that they show these writes in
-//! another region, too. A scan cannot name them, so the client first *carries* them to its region:
-//! it reads their keys there, which repairs them.
+//! Read-your-writes across regions. A write is acknowledged in one region, and reaches the others
+//! later. After a failover, the client must still see it.
+//!
+//! So the client keeps the contexts of its recent writes. A get names the context of its key, and
+//! the node waits until it has that write. A scan cannot name contexts, so the client first gets
+//! the written keys in its range, which lets read repair bring them to the region.
 //!
 //! Shape: two generations of `KEYS_MAX` keys; the older one is *forgotten* when the newer one is
 //! full. A region that may lack a forgotten write is read at the level `each`. A cluster without
@@ -114,6 +117,8 @@ impl OwnWrites {
         let context = EncodedContext(written.context.0.to_vec().into());
         let mut writes = self.current(at);
         let Writes { generations: [newer, older], forgotten, .. } = &mut *writes;
+        // The new context replaces the earlier one. If it does not cover that write, which went to
+        // another region, the earlier write counts as forgotten.
         if let Some(earlier) = newer.remove(&place).or_else(|| older.remove(&place))
             && !earlier.is_in(region)
             && !covers(&context, &earlier.context)
@@ -157,15 +162,15 @@ impl OwnWrites {
         let lacking = |(id, regions): &(KeyspaceId, Vec<String>)| {
             regions.iter().all(|one| one != region).then_some(*id)
         };
-        let doubted: Vec<_> = self.current(now).forgotten.keys().filter_map(lacking).collect();
-        if doubted.is_empty() {
+        let incomplete: Vec<_> = self.current(now).forgotten.keys().filter_map(lacking).collect();
+        if incomplete.is_empty() {
             return None;
         }
 
         let mut request = request.clone();
         let mut keyspaces = Vec::new();
         let mut raise = |id: KeyspaceId, level: &mut Option<Level>| {
-            if doubted.contains(&id)
+            if incomplete.contains(&id)
                 && level.replace(Level::Each) != Some(Level::Each)
                 && !keyspaces.contains(&id)
             {
@@ -191,7 +196,8 @@ impl OwnWrites {
     }
 
     /// Returns the result of a raised read, or `stale` if its level was too high. If all regions
-    /// respond, old writes have crossed.
+    /// have responded, they are reachable, and forgotten writes older than `KEPT_FOR` count as
+    /// delivered.
     pub(super) fn conclude(
         &self,
         read: &RaisedRead,
@@ -216,7 +222,7 @@ impl OwnWrites {
     }
 
     /// Lets reads go on with what the region has, because the application has got `stale`.
-    pub(super) fn waive(&self, RaisedRead { keyspaces, region, .. }: &RaisedRead) {
+    pub(super) fn accept_missing(&self, RaisedRead { keyspaces, region, .. }: &RaisedRead) {
         let mut writes = locked(&self.writes);
         writes
             .forgotten
@@ -299,14 +305,15 @@ fn stale_end() -> End {
 }
 
 impl Engine {
-    /// Carries the writes that a scan must show to the region of `target`. Those that cannot be
-    /// fetched fail it once, or the last writes to a lost region would stop all queries.
-    pub(super) async fn carry_own_writes(
+    /// Brings the writes that a scan must show to the region of `target`, by reading their keys
+    /// there. If one cannot be fetched, the scan fails with `stale`, but only once. Otherwise the
+    /// last writes to a lost region would stop all queries.
+    pub(super) async fn repair_own_writes(
         &self,
         target: &Target,
         grant: SessionGrant,
         call: &Call,
-        left: &AtomicBool,
+        sent_flag: &AtomicBool,
     ) -> Result<(), End> {
         let ClientRequest::Data(data) = &call.request else { return Ok(()) };
         let Some(scan) = data.scan() else { return Ok(()) };
@@ -317,13 +324,13 @@ impl Engine {
 
         while !missing.is_empty() {
             let count_before = missing.len();
-            let gets = missing.split_off(count_before.saturating_sub(CARRIED_KEYS_MAX));
+            let gets = missing.split_off(count_before.saturating_sub(REPAIRED_KEYS_MAX));
             let request = ClientRequest::Batch(gets.iter().cloned().map(BatchItem::Get).collect());
             let batch = || ClientCall {
                 deadline_ms: self.deadline_ms(call.deadline),
                 request: request.clone(),
             };
-            let response = self.pool.call(target, grant, batch, left).await?;
+            let response = self.pool.call(target, grant, batch, sent_flag).await?;
             let ClientResponse::Batch(results) = response else { return Err(End::Lost) };
 
             for (get, result) in gets.into_iter().zip(results) {
@@ -333,6 +340,7 @@ impl Engine {
                     }
                     Err(error) if error.is_retryable() || error.code() == "limit" => {
                         missing.push(get);
+                        // No key of this batch has got through, so another round would not help.
                         if missing.len() == count_before {
                             return Err(End::Responded(error));
                         }
@@ -380,10 +388,11 @@ impl Key {
 }
 
 /// Keys of one generation. Guess: a second of writes of a busy client, which is the usual bound of
-/// the lag.
+/// the lag. With fewer, more reads after a failover must ask all regions. More take more memory,
+/// and more gets before the first scan.
 const KEYS_MAX: usize = 10_000;
-/// Keys that one request carries. Guess: enough to hide the round trip, and few enough to end well
-/// within a deadline.
-const CARRIED_KEYS_MAX: usize = 250;
-/// Anti-entropy has delivered a write by then, unless a region is away.
+/// Keys in one such batch of gets. Guess: fewer need more round trips, and more may not end within
+/// the deadline.
+const REPAIRED_KEYS_MAX: usize = 250;
+/// Anti-entropy has delivered a write by then, unless a region is unreachable.
 const KEPT_FOR: Duration = Duration::from_secs(600);

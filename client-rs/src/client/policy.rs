@@ -74,7 +74,8 @@ impl Client {
     }
 }
 
-/// A dictionary would keep the addresses of withdrawn invitations.
+/// The settings of the keyspace `access`. It has no dictionary for compression, because that is
+/// made from values, and would keep the addresses of withdrawn invitations.
 const ACCESS: KeyspaceSpec = KeyspaceSpec {
     no_dictionary: true,
     ..KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::Consistent)

@@ -1,8 +1,9 @@
 //! Sends reads and writes of consistent keyspaces to the proposer of their key.
 //!
-//! Shape: the request goes to the first replica in the order that all nodes use. If that one is
-//! silent, the next one is asked as well. All attempts of a write have one idempotency key, so the
-//! write counts once.
+//! The *proposer* is the replica that runs Paxos for a key. Two at once abort each other's rounds,
+//! so the request goes to the first replica in an order that all nodes and clients share. If that
+//! one is silent, the next one is asked as well. All attempts of a write have one *idempotency
+//! key*, under which the replicas store its result, so the write counts once.
 //! Source: docs/design/conditional-writes.md#idempotency-keys.
 //! Invariant: a write gets a new idempotency key only if no attempt with the old one can have been
 //! applied.
@@ -21,7 +22,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::time::Instant;
 
 use super::Key;
-use super::engine::{Engine, Failure, Left};
+use super::engine::{Engine, Failure, SentFlag};
 use super::operate::not_a;
 use crate::error::Error;
 use crate::retry::Repeat;
@@ -44,6 +45,8 @@ impl Engine {
             match self.propose(key, Some(&write), deadline).await {
                 Ok(ClientResponse::Decided(outcome)) => return outcome.map_err(Error::Unmet),
                 Ok(_) => return Err(not_a("decision")),
+                // The idempotency key's timestamp was not accepted, so nothing was applied. The
+                // node names one that fits.
                 Err(Error::Request(RequestError::IdempotencyKeyRefused { idempotency_key })) => {
                     write.idempotency_key = idempotency_key
                 }
@@ -60,14 +63,15 @@ impl Engine {
         deadline: Instant,
     ) -> Result<ClientResponse, Error> {
         self.refresh_routes(key.info.spec.class);
-        self.revive_lost();
+        self.reconnect_lost();
         if self.clock.instant() >= deadline {
             return Err(Error::Timeout);
         }
 
         let session = self.session(deadline).await?;
         let response = self.send_to_proposers(session.grant(), key, write, deadline).await;
-        response.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))
+        response
+            .map_err(|failure| self.drop_outdated(&key.info, &session, failure.into_error(None)))
     }
 
     async fn send_to_proposers(
@@ -77,6 +81,8 @@ impl Engine {
         write: Option<&ConditionalWrite>,
         deadline: Instant,
     ) -> Result<ClientResponse, Failure> {
+        // Order the replicas as the nodes do: the shared order, within that the first region, and
+        // slow nodes last. The sorts are stable.
         let mut candidates = self.routes.candidates(key.partition());
         self.pool.regions().confine(key.info.id, &mut candidates);
         let replicas = &mut candidates.targets[..candidates.replicas_count];
@@ -87,6 +93,7 @@ impl Engine {
             replicas.sort_by_key(|target| Some(&target.region) != first);
         }
         replicas.sort_by_key(|target| self.routes.is_slow(key.info.spec.class, target));
+        // A round needs the other replicas, so the time to wait grows with their distance.
         let farthest = replicas
             .iter()
             .map(|target| self.pool.cost(target, grant.actor).0)
@@ -101,7 +108,8 @@ impl Engine {
             .hedged_after(proposer_patience(farthest))
             .urgent(is_renewal);
         let has_tried = AtomicBool::new(false);
-        let send = |target: Arc<Target>, left: Left| {
+        let send = |target: Arc<Target>, sent_flag: SentFlag| {
+            // Tell the node if the client has passed over the usual proposer.
             let is_failover = has_tried.swap(true, Ordering::Relaxed)
                 || first.as_ref().is_some_and(|first| *first != target);
             let call = move || {
@@ -115,7 +123,7 @@ impl Engine {
                     request: ClientRequest::Data(DataRequest::Propose(proposal)),
                 }
             };
-            async move { self.pool.call(&target, grant, call, &left).await }
+            async move { self.pool.call(&target, grant, call, &sent_flag).await }
         };
         let began = self.clock.instant();
         let reply = self.drive(attempts, &candidates.targets, send).await;
@@ -127,7 +135,7 @@ impl Engine {
     pub(super) fn note_proposer_time(&self, began: Instant, farthest: Distance) {
         let now = self.clock.instant();
         if now.since(began) > proposer_patience(farthest) / 4 {
-            self.routes.doubt_speed(now);
+            self.routes.mark_speeds_outdated(now);
         }
     }
 }

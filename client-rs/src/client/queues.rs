@@ -1,12 +1,12 @@
 //! The queues of counter operations: one for each key, in order of arrival.
 //!
 //! Shape: a session binds a counter operation only when its earlier ones on that key have a
-//! verdict. The operation that has the `SendPermit` of a key is sent, and the others wait. An
-//! addition takes the waiting additions to its counter along as *riders*: they are sent as one, and
-//! all get its verdict.
+//! verdict. The operation that has the `SendPermit` of a key is sent, and the others wait. That
+//! alone would allow one addition for each round trip. So an addition is *combined* with the
+//! waiting additions to its counter: their sum is sent, and all get its verdict.
 //! Source: docs/design/requests.md#busy-counters.
 //! Invariants: a key has a queue exactly while its permit exists. No addition passes an operation
-//! that is not an addition. A rider gets its verdict before its own deadline.
+//! that is not an addition. A combined addition gets its verdict before its own deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -34,13 +34,14 @@ struct Queues {
 
 /// The end of an operation's wait.
 #[derive(Debug)]
-pub(super) enum Called {
+pub(super) enum WaitEnd {
     SendPermit(SendPermit),
-    /// Another addition has taken this one along, or the deadline has passed.
+    /// This addition was sent as a part of another one, or the deadline has passed.
     Ended(Result<Written, Error>),
 }
 
-/// The right to send the next counter operation of a key. Dropping it calls the next one.
+/// The right to send the next counter operation of a key. Dropping it passes the right to the next
+/// waiting operation.
 #[derive(Debug)]
 pub(super) struct SendPermit {
     queues: CounterQueues,
@@ -48,7 +49,7 @@ pub(super) struct SendPermit {
 }
 
 /// Additions that are sent as a part of another one.
-pub(super) struct Riders(Vec<oneshot::Sender<Called>>);
+pub(super) struct CombinedWaiters(Vec<oneshot::Sender<WaitEnd>>);
 
 #[derive(Debug)]
 struct Waiter {
@@ -56,7 +57,7 @@ struct Waiter {
     sequence: u64,
     addition: Option<Addition>,
     deadline: Instant,
-    call: oneshot::Sender<Called>,
+    call: oneshot::Sender<WaitEnd>,
 }
 
 #[derive(Debug)]
@@ -68,9 +69,9 @@ struct Addition {
 
 impl CounterQueues {
     /// Waits until the operation may be sent, or has ended.
-    pub(super) async fn wait(&self, intent: &Intent<'_>, deadline: Instant) -> Called {
+    pub(super) async fn wait(&self, intent: &Intent<'_>, deadline: Instant) -> WaitEnd {
         let Some((sequence, mut called)) = self.enter(intent, deadline) else {
-            return Called::SendPermit(SendPermit {
+            return WaitEnd::SendPermit(SendPermit {
                 queues: self.clone(),
                 place: intent.place.clone(),
             });
@@ -78,13 +79,15 @@ impl CounterQueues {
         let ended = match timeout_at(deadline, &mut called).await {
             Ok(ended) => ended,
             Err(_elapsed) if self.leave(intent.place, sequence) => {
-                return Called::Ended(Err(Error::Timeout));
+                return WaitEnd::Ended(Err(Error::Timeout));
             }
+            // The operation has left the queue just now: it has the permit, or is part of a sum
+            // that was sent. So its caller must get that result, and not a timeout.
             Err(_elapsed) => called.await,
         };
         let stopped =
             || Error::Unknown { operation: None, reason: "the runtime has stopped".into() };
-        ended.unwrap_or_else(|_| Called::Ended(Err(stopped())))
+        ended.unwrap_or_else(|_| WaitEnd::Ended(Err(stopped())))
     }
 
     /// Adds the operation to the queue of its key, and returns its sequence number; `None` if it
@@ -93,7 +96,7 @@ impl CounterQueues {
         &self,
         intent: &Intent<'_>,
         deadline: Instant,
-    ) -> Option<(u64, oneshot::Receiver<Called>)> {
+    ) -> Option<(u64, oneshot::Receiver<WaitEnd>)> {
         let Queues { by_place, last_sequence } = &mut *locked(&self.0);
         let Some(queue) = by_place.get_mut(intent.place) else {
             by_place.insert(intent.place.clone(), VecDeque::new());
@@ -123,18 +126,19 @@ impl CounterQueues {
 impl SendPermit {
     /// Takes the waiting additions that can be sent together with `intent`, which ends at
     /// `deadline`. Returns their sum with it; `None` if there are none.
-    pub(super) fn gather(
+    pub(super) fn combine(
         &self,
         intent: &Intent<'_>,
         deadline: Instant,
-    ) -> Option<(Operation, Riders)> {
+    ) -> Option<(Operation, CombinedWaiters)> {
         let mut queues = locked(&self.queues.0);
         let queue = queues.by_place.get_mut(&self.place).filter(|queue| !queue.is_empty())?;
         let Addition { mut by, kind } = Addition::of(intent)?;
         let deadlines = deadline
             ..=deadline + deadline.saturating_duration_since(Instant::now()) / TIME_LOST_PART;
 
-        let mut riders = Vec::new();
+        // Go through the additions at the front of the queue. Those that do not fit are put back.
+        let mut combined = Vec::new();
         let mut passed = Vec::new();
         while let Some(waiter) = queue.pop_front_if(|waiter| waiter.addition.is_some()) {
             let fits = |addition: &&Addition| {
@@ -149,7 +153,7 @@ impl SendPermit {
                 _ if waiter.call.is_closed() => {}
                 Some(sum) => {
                     by = sum;
-                    riders.push(waiter.call);
+                    combined.push(waiter.call);
                 }
                 None => passed.push(waiter),
             }
@@ -157,8 +161,9 @@ impl SendPermit {
         for waiter in passed.into_iter().rev() {
             queue.push_front(waiter);
         }
-        (!riders.is_empty())
-            .then(|| (nested::wrap(&kind.0, Operation::CounterAdd { by }), Riders(riders)))
+        (!combined.is_empty()).then(|| {
+            (nested::wrap(&kind.0, Operation::CounterAdd { by }), CombinedWaiters(combined))
+        })
     }
 }
 
@@ -174,18 +179,18 @@ impl Drop for SendPermit {
         };
         drop(queues);
         // If its caller has left in the meantime, this permit is dropped, too.
-        let _gone = next.call.send(Called::SendPermit(Self {
+        let _gone = next.call.send(WaitEnd::SendPermit(Self {
             queues: self.queues.clone(),
             place: self.place.clone(),
         }));
     }
 }
 
-impl Riders {
-    /// Gives each rider the verdict of the sum.
+impl CombinedWaiters {
+    /// Gives each waiting addition the verdict of the sum.
     pub(super) fn end(self, verdict: &Result<Written, Error>) {
         for call in self.0 {
-            _ = call.send(Called::Ended(verdict.clone()));
+            _ = call.send(WaitEnd::Ended(verdict.clone()));
         }
     }
 }
@@ -207,6 +212,6 @@ impl Addition {
     }
 }
 
-/// A rider ends with the addition that takes it along. That may cost it up to a tenth of its
-/// remaining time.
+/// A combined addition gets the deadline of the one that sends the sum. That may cost it up to a
+/// tenth of its remaining time.
 const TIME_LOST_PART: u32 = 10;

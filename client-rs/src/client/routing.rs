@@ -1,6 +1,8 @@
 //! The choice of the nodes for a request, and the measurement of the regions.
 //!
-//! Source: docs/design/requests.md#nearest-replicas, docs/design/regions.md#clients.
+//! Any node can coordinate any request, but a replica of the key saves one hop, as with Dynamo's
+//! partition-aware clients (§4.5). An *area* is the list of regions that store a keyspace. Source:
+//! docs/design/requests.md#nearest-replicas, docs/design/regions.md#clients.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -73,7 +75,8 @@ impl Engine {
             self.spread(&mut targets[..count], actor);
         }
 
-        // A key does not keep a client in a region that it has left.
+        // After a weak or sloppy write, its node goes first (`sticky_keys`), but not if the client
+        // has left that node's region.
         if let Some(sticky) = self.sticky_keys.node_of(&call.request, self.clock.instant())
             && sticky.region == home_region
             && let Some(at) = targets.iter().position(|target| target.name() == sticky.name())
@@ -120,6 +123,8 @@ impl Engine {
         let now = self.clock.instant();
         let regions = self.pool.regions();
         regions.confine(keyspace, &mut candidates);
+        // The quorums of this class count over all its regions, so there is no region to fail over
+        // from.
         if class.is_spread {
             regions.sort(&mut candidates.targets[candidates.replicas_count..], now);
             return (candidates, None);

@@ -499,6 +499,7 @@ impl Scan {
         let span = spans::of_data(name, self.info.name.as_str(), collection);
 
         spans::traced(span, async {
+            // Only the first page may follow a dropped keyspace to the one that has its name now.
             let is_first = !std::mem::replace(&mut self.has_begun, true);
             loop {
                 if is_first {
@@ -568,7 +569,7 @@ impl Scan {
         } else {
             engine.learn_members(class).await;
         }
-        engine.revive_lost();
+        engine.reconnect_lost();
         // A page of many partitions is too costly to be requested twice for a short delay.
         let is_hedged_early = matches!(self.request.scope, ScanScope::Collection(_))
             && matches!(request, DataRequest::Scan(_) | DataRequest::Find(_));
@@ -578,7 +579,8 @@ impl Scan {
         let call =
             Call { is_hedged_early, ..Call::new(request, Repeat::Reads, partition, deadline) };
         let response = engine.send_request(session.grant(), call).await;
-        response.map_err(|failure| engine.noticed(&self.info, &session, failure.into_error(None)))
+        response
+            .map_err(|failure| engine.drop_outdated(&self.info, &session, failure.into_error(None)))
     }
 
     pub(super) fn row(&self, row: client::Row) -> Result<Row, Error> {
@@ -591,8 +593,9 @@ impl Scan {
         let (lifetime, view) =
             skim.map_or((None, None), |skim| (skim.lifetime, Some(skim.into_view())));
 
-        // A skim does not find every fault, and a backup must not replace a good copy by a wrong
-        // one.
+        // `Skim` reads the content without decoding the whole object, and so does not find every
+        // fault. A backup decodes it fully, because it must not replace a good copy by a wrong one.
+        // A consistent key needs the object for its version.
         let needs_object =
             view.is_some() && (self.pinned.is_some() || self.info.spec.kind.has_versions());
         let object = needs_object.then(|| decode(&row.object)).transpose()?;

@@ -1,7 +1,8 @@
 //! A session that several calls use at the same time.
 //!
 //! Invariant: every bound operation is closed, also when its caller stops waiting: as unknown if it
-//! was sent, otherwise as refused.
+//! was sent, otherwise as refused. An operation that stayed open would block the counters of its
+//! key for ever.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,7 +1,8 @@
 //! The nodes at which keys stay after a weak or sloppy write.
 //!
-//! Why: few replicas have such a write at first. A read at the node that took it is the most likely
-//! to show it, and in a split network the only one that can.
+//! A *weak* write waits for fewer replicas than the keyspace's `w`, and a *sloppy* one lets
+//! fallback nodes count. So few replicas have such a write at first. A read at the node that took
+//! it is the most likely to show it, and in a split network the only one that can.
 //! Shape: two generations of `KEYS_MAX` keys; the older one is dropped when the newer one is full.
 //! Source: docs/design/requests.md#nearest-replicas.
 
@@ -91,5 +92,7 @@ const fn place_of(request: &ClientRequest) -> Option<&Place> {
 
 /// The keys of one generation.
 const KEYS_MAX: usize = 4_096;
-/// Guess: replicas that are up have a write much sooner, and so have those that a hint waits for.
+/// How long a key stays at its node. Guess: replicas that are up have the write much sooner. With
+/// less, a read can miss a write whose hint is not handed off yet. With more, the key goes longer
+/// without balancing and early hedges.
 const STAYS_FOR: Duration = Duration::from_secs(60);

@@ -3,8 +3,8 @@
 
 mod backups;
 mod batches;
+mod concurrent_requests;
 mod fake;
-mod gathering;
 mod handles;
 mod hedging;
 mod locks;

@@ -72,6 +72,7 @@ impl Client {
     pub async fn groups_of(&self, user: UserId) -> Result<Vec<Membership>, Error> {
         let access = self.keyspace(ACCESS_KEYSPACE).await?;
         let noted = read_row::<UserGroups>(&access, user).await?.unwrap_or_default();
+        // The user's row only says where to look. Each group's own row decides about membership.
         let noted: Vec<GroupId> = noted.groups.into_keys().collect();
 
         let mut memberships = Vec::new();
@@ -99,5 +100,6 @@ fn value_in(row: &Row) -> Option<&Value> {
     if let Some(View::Register { values }) = &row.view { values.first() } else { None }
 }
 
-/// Groups of one user that are read at a time. Guess: all groups of a usual user.
+/// Groups of one user that are read at a time. Guess: all groups of a usual user. Fewer need more
+/// round trips, and more put a larger burst of Paxos reads on the nodes.
 const READS_IN_FLIGHT: usize = 16;

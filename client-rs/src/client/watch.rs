@@ -64,7 +64,8 @@ pub struct Watch {
     watcher: Watcher<NativeSender>,
     /// The events of the latest response that were not yielded yet.
     ready: VecDeque<(WatchEvent, Option<PartPosition>)>,
-    /// The position of their part after the last event that was yielded. The watcher is further.
+    /// The position of their part after the last event that was yielded. The watcher's own position
+    /// is already at the end of the response.
     within: Option<PartPosition>,
     /// When the last event was yielded, and whether the position has moved since.
     yielded_at: Instant,
@@ -246,6 +247,8 @@ impl Stream for Watch {
                 return Poll::Ready(Some(this.yield_event(event, after)));
             }
             this.within = None;
+            // The position moves even without events. Tell the reader now and then, so that it
+            // stores one that has not expired.
             if this.has_moved && this.yielded_at.elapsed() >= PROGRESS_EVERY {
                 return Poll::Ready(Some(this.yield_event(WatchEvent::Progress, None)));
             }
@@ -285,7 +288,8 @@ impl WatchSender for NativeSender {
             let session = engine.session(deadline).await?;
             let call = Call::new(request, Repeat::Reads, partition, deadline);
             let response = engine.send_request(session.grant(), call).await;
-            response.map_err(|failure| engine.noticed(&info, &session, failure.into_error(None)))
+            response
+                .map_err(|failure| engine.drop_outdated(&info, &session, failure.into_error(None)))
         })
     }
 

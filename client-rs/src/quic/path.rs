@@ -53,7 +53,8 @@ async fn monitor(connection: Connection, endpoint: Endpoint, config: ClientConfi
         let sent = sent_count();
         let received = received_count();
         let is_silent = || received_count() == received && connection.close_reason().is_none();
-        sleep(LOOK_EVERY).await;
+        sleep(CHECK_EVERY).await;
+        // Silence is suspicious only if this side has sent something that needs an acknowledgement.
         if sent_count() == sent || !is_silent() {
             continue;
         }
@@ -72,7 +73,7 @@ async fn monitor(connection: Connection, endpoint: Endpoint, config: ClientConfi
             match timeout(PROBE_TIMEOUT, probe).await {
                 Ok(Ok(_probe)) => {
                     // A node that has just woken up may respond to the probe first.
-                    sleep(LOOK_EVERY + round_trip).await;
+                    sleep(CHECK_EVERY + round_trip).await;
                     if is_silent() {
                         connection.close(VarInt::from_u32(0), b"path lost");
                     }
@@ -84,10 +85,11 @@ async fn monitor(connection: Connection, endpoint: Endpoint, config: ClientConfi
     }
 }
 
-/// Several times the longest delay of an acknowledgement, which is 25 ms.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Interval between two checks: several times the longest delay of an acknowledgement, which is 25
+/// ms.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Silence before a probe. Guess: a few retransmissions, and longer than the usual pauses of a busy
-/// node.
+/// node. Less causes needless handshakes, and more lets requests wait longer on a dead path.
 const SILENCE_MAX: Duration = Duration::from_millis(300);
 /// Time for one probe, and so the interval between two.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -77,6 +77,7 @@ pub struct GiveUp {
 pub struct Attempts {
     repeat: Repeat,
     deadline: Instant,
+    /// How long an attempt may be silent before another one starts beside it.
     hedge_after: Duration,
     /// The next time for an early hedge, and the delay until the one after it, if that is refused.
     early_hedge: Option<(Instant, Duration)>,
@@ -88,12 +89,13 @@ pub struct Attempts {
     started: u32,
     running: u32,
     /// Number of running attempts that were sent.
-    running_left: u32,
-    /// Most of them at a time.
-    left_max: u32,
+    running_sent: u32,
+    /// The limit on `running_sent`.
+    sent_max: u32,
     failures: u32,
     /// How many of the failures were `wrong_region`.
     misdirected_count: u32,
+    /// The end of the pause after the last failure.
     not_before: Instant,
     /// Time at which the latest attempt began, or the budget refused another one.
     silent_since: Instant,
@@ -106,6 +108,7 @@ pub struct Attempts {
     is_urgent: bool,
     may_have_happened: bool,
     sent: bool,
+    /// Whether a node has refused the request in a way that no further attempt can change.
     final_response: bool,
     response: Option<RequestError>,
 }
@@ -125,8 +128,8 @@ impl Attempts {
             failures_max: u32::MAX,
             started: 0,
             running: 0,
-            running_left: 0,
-            left_max: LEFT_MAX,
+            running_sent: 0,
+            sent_max: SENT_MAX,
             failures: 0,
             misdirected_count: 0,
             not_before: now,
@@ -148,7 +151,7 @@ impl Attempts {
     }
 
     /// Tries each node once, without hedging. This is for a request that may be served late on
-    /// purpose: its deadline is too far away to report a failure only then.
+    /// purpose: its deadline is so late that a failure must be reported before it.
     #[must_use]
     pub fn one_by_one(self) -> Self {
         Self { hedge_after: Duration::MAX, ..self.once_each() }
@@ -191,7 +194,7 @@ impl Attempts {
     pub fn hedged_past(self, count: u32) -> Self {
         let count = count.min(PASSED_MAX);
         let time = self.deadline.since(self.silent_since) / (count + 2);
-        Self { left_max: LEFT_MAX.max(count + 1), ..self.hedged_after(time) }
+        Self { sent_max: SENT_MAX.max(count + 1), ..self.hedged_after(time) }
     }
 
     /// Sets whether a silent attempt is hedged even if other requests have used up the budget.
@@ -207,7 +210,7 @@ impl Attempts {
 
     /// Sets how many of the running attempts were sent. Only those can have been stored.
     pub fn note_left(&mut self, count: u32) {
-        self.running_left = count;
+        self.running_sent = count;
     }
 
     /// Returns whether an attempt that has ended may have been stored.
@@ -222,8 +225,9 @@ impl Attempts {
             return self.give_up();
         }
         if self.running > 0 {
-            return self.step_beside(now, budget);
+            return self.step_while_running(now, budget);
         }
+        // No attempt is running. The first one starts at once, and later ones after their pause.
         if self.started == 0 {
             budget.earn();
             return self.start(now);
@@ -240,7 +244,7 @@ impl Attempts {
     /// Reports an unsuccessful attempt.
     pub fn ended(&mut self, now: Instant, end: End, rng: &mut impl Rng) {
         self.running -= 1;
-        self.running_left = self.running_left.min(self.running);
+        self.running_sent = self.running_sent.min(self.running);
         self.failures += 1;
 
         let mut pause_min = Duration::ZERO;
@@ -292,8 +296,8 @@ impl Attempts {
     fn note(&mut self, error: RequestError) {
         // The node already waited until its deadline before it reported a stale read, so do not
         // retry.
-        let comes_back = error.is_retryable() && !matches!(error, RequestError::Stale { .. });
-        if !comes_back && !error.is_watch_limit() {
+        let may_pass = error.is_retryable() && !matches!(error, RequestError::Stale { .. });
+        if !may_pass && !error.is_watch_limit() {
             self.final_response = true;
             self.response = Some(error);
         } else if !self.final_response {
@@ -308,15 +312,18 @@ impl Attempts {
             || (self.may_have_happened && self.repeat == Repeat::CountsAgain)
     }
 
-    fn step_beside(&mut self, now: Instant, budget: &mut RetryBudget) -> Step {
+    /// Decides whether to hedge the running attempts, or to go on waiting for them.
+    fn step_while_running(&mut self, now: Instant, budget: &mut RetryBudget) -> Step {
         let may_hedge = self.repeat != Repeat::CountsAgain
             && !self.is_settled()
             && self.running < self.nodes_count
-            && self.running_left < self.left_max;
+            && self.running_sent < self.sent_max;
         if !may_hedge {
             return Step::Wait(self.deadline);
         }
-        let connecting = self.running_left == 0;
+        // The ordinary hedge. It needs no budget if no attempt has even a connection, or if their
+        // nodes seem dead, because it then adds no load.
+        let connecting = self.running_sent == 0;
         let after =
             if connecting { self.hedge_after.min(CONNECTING_AFTER) } else { self.hedge_after };
         if now >= self.silent_since + after {
@@ -327,6 +334,7 @@ impl Attempts {
         }
         let until = (self.silent_since + after).min(self.deadline);
 
+        // The early hedge, which only the first attempt gets.
         let Some((at, delay)) = self.early_hedge.filter(|_| self.started == 1) else {
             return Step::Wait(until);
         };
@@ -352,7 +360,7 @@ impl Attempts {
     }
 
     fn give_up(&self) -> Step {
-        let open = self.running_left > 0;
+        let open = self.running_sent > 0;
         Step::GiveUp(GiveUp {
             may_have_happened: self.may_have_happened || (open && self.repeat != Repeat::Reads),
             response: self.response.clone(),
@@ -361,12 +369,13 @@ impl Attempts {
     }
 }
 
-/// Share of the time limit after which a silent attempt is hedged. Guess, to be measured.
+/// A silent attempt is hedged after the time limit divided by this. Guess: a larger number doubles
+/// more requests that are merely slow. A smaller one leaves less time for the other nodes.
 const HEDGE_PART: u32 = 5;
 /// The next node is tried beside one whose connection is not there after this. Source: RFC 8305 §5.
 const CONNECTING_AFTER: Duration = Duration::from_millis(250);
 /// Most attempts of one request that wait for a response at the same time.
-const LEFT_MAX: u32 = 3;
+const SENT_MAX: u32 = 3;
 /// Most silent nodes that one request passes on its way to another region: the largest usual `n`.
 const PASSED_MAX: u32 = 5;
 

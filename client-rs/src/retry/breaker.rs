@@ -24,6 +24,7 @@ impl Breaker {
         match self.open_until {
             None => true,
             Some(until) if now < until => false,
+            // Begin the next pause now, so that no other caller probes at the same time.
             Some(_) => {
                 self.open_until = Some(now + backoff(self.failures, rng));
                 true

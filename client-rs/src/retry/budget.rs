@@ -1,5 +1,6 @@
 //! Retry budget: retries may add a tenth of the requests as load, plus a small reserve.
 //!
+//! Without a budget, retries would multiply the load on a cluster that is failing from overload.
 //! Units: thousandths of a retry. Repeating work that a live node refused or did not respond to
 //! costs one retry. Trying another node after a lost connection, or after a node that could not
 //! serve, costs nothing, because the first node does no work any more. Early hedges have a budget
@@ -45,7 +46,7 @@ impl Default for RetryBudget {
 }
 
 const COST: u32 = 1_000;
-/// 10 % (docs/design/requests.md#retries).
+/// What each request earns: a tenth of a retry (docs/design/requests.md#retries).
 const EARNED: u32 = COST / 10;
 /// Twenty retries, so that the first requests of a client can wait for a cluster that is being
 /// formed.

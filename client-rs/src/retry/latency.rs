@@ -35,7 +35,8 @@ const SAMPLES_COUNT: u32 = 8;
 const LATENCIES_COUNT: u32 = 4;
 /// A healthy node is often this late, for example while it syncs or waits for a processor.
 const DELAY_MIN: Duration = Duration::from_millis(20);
-/// The delay of a new client. Guess: longer than a request within a region.
+/// The delay of a new client. Guess: longer than a request within a region. With less, the first
+/// requests are often sent twice. With more, they wait longer at a node that hangs.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 
 #[cfg(test)]

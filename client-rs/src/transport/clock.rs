@@ -1,8 +1,8 @@
 //! The clocks of the client, the only place where it reads the time.
 //!
-//! The wall clock of this machine may be wrong, so the dates of writes come from the nodes. Each
-//! welcome message has the time of the node's clock, and the monotonic clock counts from there. The
-//! error is at most the travel time of the welcome.
+//! The wall clock of this machine may be wrong, so the timestamps of writes come from the nodes.
+//! Each welcome message has the time of the node's clock, and the monotonic clock counts from
+//! there. The error is at most the travel time of the welcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -1,11 +1,11 @@
 //! One connection: many requests over one long-lived stream.
 //!
-//! Shape: callers append frames to one buffer and wake the writer, which sends everything gathered
-//! in one write. The reader passes each response to the caller with its request id. Limits: callers
+//! Shape: callers append frames to one buffer and wake the writer, which sends the whole buffer in
+//! one write. The reader passes each response to the caller with its request id. Limits: callers
 //! wait while there are `IN_FLIGHT_KIB_MAX` of in-flight requests; a frame that is too large for
 //! every node is refused before it is sent.
 //! Invariant: if a request was put into the buffer and has no response when the connection ends, it
-//! is reported as `Lost`, never as `NotSent`.
+//! is reported as `Lost`, never as `NotSent`, because the node may have performed it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -174,12 +174,13 @@ impl Connection {
         locked(&self.shared.state).waiting.len()
     }
 
-    /// Sends `call` and waits for the response. Sets `left` once the request may reach the node.
+    /// Sends `call` and waits for the response. Sets `sent_flag` once the request may reach the
+    /// node.
     pub(crate) async fn call(
         &self,
         call: &ClientCall,
         parent: Option<TraceParent>,
-        left: &AtomicBool,
+        sent_flag: &AtomicBool,
     ) -> Result<ClientResponse, End> {
         let mut body = BytesMut::with_capacity(USUAL_REQUEST_BYTES);
         codec::encode_to(call, &mut body);
@@ -193,7 +194,7 @@ impl Connection {
         let kib = u32::try_from(body.len().div_ceil(1024)).unwrap_or(u32::MAX).max(REQUEST_KIB_MIN);
         let _permit = self.shared.capacity.acquire_many(kib).await.map_err(|_| End::NotSent)?;
         let mut pending = self.shared.enqueue(&body, parent).ok_or(End::NotSent)?;
-        left.store(true, Ordering::Relaxed);
+        sent_flag.store(true, Ordering::Relaxed);
         match (&mut pending.response).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(End::Responded(error)),

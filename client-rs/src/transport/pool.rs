@@ -46,7 +46,7 @@ impl Target {
 }
 
 /// Content of every hello, except the session.
-pub(crate) struct Greeting {
+pub(crate) struct HelloFields {
     pub(crate) tokens: Tokens,
     pub(crate) software: String,
 }
@@ -63,7 +63,7 @@ impl std::fmt::Debug for TraceSource {
 /// The nodes of a client.
 pub(crate) struct Pool {
     dial: Arc<dyn Dial>,
-    greeting: Greeting,
+    hello_fields: HelloFields,
     /// Set by every welcome.
     clock: Clock,
     nodes: Mutex<BTreeMap<String, Node>>,
@@ -98,7 +98,8 @@ impl Node {
         let Some(connection) = self.slots.get(&actor).and_then(|slot| slot.live()) else {
             return (self.distance, 0);
         };
-        // The shortest round trip of a connection can only fall.
+        // The shortest round trip of a connection can only fall, so a near node need not be
+        // measured again.
         if self.distance != Distance::NEAR {
             self.distance = connection.distance();
         }
@@ -115,10 +116,10 @@ impl Slot {
 }
 
 impl Pool {
-    pub(crate) fn new(dial: Arc<dyn Dial>, greeting: Greeting, clock: Clock) -> Self {
+    pub(crate) fn new(dial: Arc<dyn Dial>, hello_fields: HelloFields, clock: Clock) -> Self {
         Self {
             dial,
-            greeting,
+            hello_fields,
             clock,
             nodes: Mutex::default(),
             regions: Mutex::default(),
@@ -193,27 +194,27 @@ impl Pool {
         Ok(connection)
     }
 
-    /// Sends a request to the node. Sets `left` once the request may reach it. If the node refuses
-    /// the access token, it has done nothing; so if there can be a newer token, the request is sent
-    /// again with that.
+    /// Sends a request to the node. Sets `sent_flag` once the request may reach it. If the node
+    /// refuses the access token, it has done nothing; so if there can be a newer token, the request
+    /// is sent again with that.
     pub(crate) async fn call(
         &self,
         target: &Target,
         grant: SessionGrant,
         call: impl Fn() -> ClientCall,
-        left: &AtomicBool,
+        sent_flag: &AtomicBool,
     ) -> Result<ClientResponse, End> {
         let connection = self.connection(target, grant).await?;
         let parent = self.trace_parent();
-        match connection.call(&call(), parent, left).await {
+        match connection.call(&call(), parent, sent_flag).await {
             Err(End::Responded(RequestError::Unauthenticated { .. }))
-                if self.greeting.tokens.are_renewed() =>
+                if self.hello_fields.tokens.are_renewed() =>
             {
-                Box::pin(self.greeting.tokens.present(Some(connection.token())))
+                Box::pin(self.hello_fields.tokens.present(Some(connection.token())))
                     .await
                     .map_err(End::Responded)?;
                 connection.retire();
-                self.connection(target, grant).await?.call(&call(), parent, left).await
+                self.connection(target, grant).await?.call(&call(), parent, sent_flag).await
             }
             response => response,
         }
@@ -315,13 +316,15 @@ impl Pool {
             tried.clear();
         }
         let mut nodes = locked(&self.nodes);
-        let left = (0..targets.len()).filter(|at| !tried.contains(at));
-        let admitted = left.clone().find(|at| {
+        let untried = (0..targets.len()).filter(|at| !tried.contains(at));
+        // Take the first node that its breaker admits. If there is none, take the one whose pause
+        // ends first.
+        let admitted = untried.clone().find(|at| {
             nodes.get_mut(targets[*at].name()).is_none_or(|node| node.breaker.admit(now, rng))
         });
         let reopens =
             |at: &usize| nodes.get(targets[*at].name()).and_then(|node| node.breaker.open_until());
-        let at = admitted.or_else(|| left.min_by_key(|at| reopens(at)))?;
+        let at = admitted.or_else(|| untried.min_by_key(|at| reopens(at)))?;
         tried.push(at);
         targets.get(at).cloned()
     }
@@ -342,6 +345,7 @@ impl Pool {
             End::Responded(RequestError::Overloaded { .. } | RequestError::NotServing { .. }) => {
                 breaker.failed(now, rng);
             }
+            // Any other error concerns the request, and shows that the node works.
             End::Responded(_) => breaker.succeeded(),
         }
     }
@@ -365,7 +369,7 @@ impl Pool {
             // A final refusal ends the attempts. `Failure` reports it as `closed`.
             return Err(End::Responded(RequestError::BadRequest { reason: "closed".into() }));
         }
-        let tokens = &self.greeting.tokens;
+        let tokens = &self.hello_fields.tokens;
         let token = tokens.present(None).await.map_err(End::Responded)?;
         match self.open_with(target, session, &token).await {
             Err(End::Responded(RequestError::Unauthenticated { .. })) if tokens.are_renewed() => {
@@ -386,7 +390,7 @@ impl Pool {
             versions: PROTOCOL_VERSIONS,
             session,
             access_token: token.text.clone(),
-            software: self.greeting.software.clone(),
+            software: self.hello_fields.software.clone(),
             features: Features::OWN,
         };
 
@@ -398,6 +402,8 @@ impl Pool {
                     self.regions()
                         .reached(&connection.welcome().region, connection.distance().round_trip());
                     let mut nodes = locked(&self.nodes);
+                    // Note the node under the address that has worked, too, so that the routes can
+                    // prefer it.
                     for known in [address.as_str(), target.name()] {
                         let node = nodes.entry(known.into()).or_default();
                         node.id = Some(connection.welcome().node);

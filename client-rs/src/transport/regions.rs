@@ -1,11 +1,12 @@
 //! The order in which a client uses regions. No I/O.
 //!
-//! Shape: the configured region comes first, and then the others by their round trips. A region
-//! that has failed a request which another one then served is *left*: it comes last until
-//! `RETURN_AFTER` has passed without a further failure.
+//! A client stays in one region until that fails, because reads and writes at the level `local`
+//! overlap only within a region. The configured region comes first, and then the others by their
+//! round trips. A region that has failed a request which another one then served is *left*: it
+//! comes last until `RETURN_AFTER` has passed without a further failure.
 //! Source: docs/design/regions.md#clients.
-//! Invariant: the nodes outside of a confined area are no candidates, so that its data is not sent
-//! to them.
+//! Invariant: a *confined* keyspace must keep its data in its regions (its *area*), so the nodes of
+//! other regions are never candidates for its requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ impl RegionOrder {
         if region.is_empty() || self.is_measured(region) {
             return;
         }
+        // Without failover, the first region must not change once a keyspace is in use.
         let may_move = !self.is_fixed || self.keyspaces.is_empty();
         let farther =
             self.measured.iter().position(|(_, other)| may_move && round_trip + MARGIN < *other);
@@ -132,8 +134,10 @@ impl RegionOrder {
 }
 
 /// How much shorter its round trip must be for a region to pass one that was reached earlier.
-/// Guess: above the noise of a handshake.
+/// Guess: above the noise of a handshake. With less, noise would choose the region. With more, a
+/// client could stay in a farther one.
 const MARGIN: Duration = Duration::from_millis(10);
 /// How long a region that was left must not fail. Guess: it has then received most of the writes
-/// that it has missed.
+/// that it has missed. An earlier return risks stale reads and moving back and forth. A later one
+/// keeps the longer round trips for longer.
 const RETURN_AFTER: Duration = Duration::from_secs(60);

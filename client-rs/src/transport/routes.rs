@@ -121,16 +121,16 @@ impl RouteTable {
 
     /// Notes that a node could not be reached, so the routes may be outdated. Repeated failures do
     /// not cause a fetch each time.
-    pub(crate) fn doubt(&self, now: Instant) {
-        self.doubt_older(now, DOUBTED_AFTER);
+    pub(crate) fn mark_outdated(&self, now: Instant) {
+        self.mark_outdated_after(now, REFETCH_AFTER);
     }
 
     /// Notes that a proposer took long, so the routes may name it as slow by now.
-    pub(crate) fn doubt_speed(&self, now: Instant) {
-        self.doubt_older(now, SPEED_DOUBTED_AFTER);
+    pub(crate) fn mark_speeds_outdated(&self, now: Instant) {
+        self.mark_outdated_after(now, SPEED_REFETCH_AFTER);
     }
 
-    fn doubt_older(&self, now: Instant, age: Duration) {
+    fn mark_outdated_after(&self, now: Instant, age: Duration) {
         for known in locked(&self.classes).values_mut() {
             if now.since(known.learned) >= age {
                 known.since = None;
@@ -138,7 +138,8 @@ impl RouteTable {
         }
     }
 
-    /// Returns whether the nodes pass a target over as proposer.
+    /// Returns whether a target has reported itself as slow. It is then the last choice as a Paxos
+    /// proposer.
     pub(crate) fn is_slow(&self, class: ReplicationClass, target: &Arc<Target>) -> bool {
         let classes = locked(&self.classes);
         let Some(known) = classes.get(&class) else { return false };
@@ -216,17 +217,17 @@ impl RouteTable {
 /// Layouts change rarely, and using an old one for a minute costs only an extra hop.
 const FRESH_FOR: Duration = Duration::from_secs(60);
 /// Shortest time between two fetches caused by unreachable nodes.
-const DOUBTED_AFTER: Duration = Duration::from_secs(2);
+const REFETCH_AFTER: Duration = Duration::from_secs(2);
 /// The same for slow proposers. A busy cluster has slow requests all the time, and nodes need about
 /// so long to find a slow one.
-const SPEED_DOUBTED_AFTER: Duration = Duration::from_secs(5);
+const SPEED_REFETCH_AFTER: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {
     use shoal_protocol::id::ViewId;
 
     use super::*;
-    use crate::transport::{Clock, Dial, DialError, Dialing, Greeting, TokenSource, Tokens};
+    use crate::transport::{Clock, Dial, DialError, Dialing, HelloFields, TokenSource, Tokens};
 
     const CLASS: ReplicationClass = ReplicationClass::new(3, 0, 0);
 
@@ -263,7 +264,7 @@ mod tests {
     fn table() -> (RouteTable, Pool) {
         let pool = Pool::new(
             Arc::new(Nobody),
-            Greeting { tokens: Tokens::new(TokenSource::None), software: String::new() },
+            HelloFields { tokens: Tokens::new(TokenSource::None), software: String::new() },
             Clock::start(),
         );
         (RouteTable::new(&["b".into(), "x".into()]), pool)
@@ -292,16 +293,16 @@ mod tests {
     fn one_caller_fetches_routes_that_are_missing_old_or_outdated() {
         let (table, pool) = table();
         let start = Instant(0);
-        let soon = Instant(0) + DOUBTED_AFTER;
+        let soon = Instant(0) + REFETCH_AFTER;
         assert!(table.wants(CLASS, start));
         assert!(!table.wants(CLASS, start), "another caller is already fetching them");
         table.not_learned(CLASS);
         assert!(table.wants(CLASS, start));
         table.learn(CLASS, routes(&["a"], vec![0]), &pool, start);
         assert!(!table.wants(CLASS, soon));
-        table.doubt(start);
+        table.mark_outdated(start);
         assert!(!table.wants(CLASS, soon), "the routes are too new to be fetched again");
-        table.doubt(soon);
+        table.mark_outdated(soon);
         assert!(table.wants(CLASS, soon));
         table.learn(CLASS, routes(&["a"], vec![0]), &pool, soon);
         assert!(table.wants(CLASS, soon + FRESH_FOR));

@@ -27,6 +27,7 @@ pub(super) fn from_merged_json<T: DeserializeOwned>(mut json: String) -> Result<
         return Ok(value);
     }
 
+    // serde reports one missing field at a time, so each round fills in one.
     for _ in 0..PATCH_PARTS_MAX {
         let mismatch = match with_path(json.as_bytes()) {
             Ok(value) => return Ok(value),
@@ -117,7 +118,7 @@ impl Mismatch {
         } else if self.reason.starts_with("invalid value: integer")
             || self.reason.starts_with("invalid type: string")
         {
-            // Only objects can be mixed.
+            // Only objects can be a mix of two variants, so that advice does not apply here.
             OTHER_SCALAR
         } else {
             OTHER_TYPE

@@ -168,7 +168,8 @@ const COMPRESSED: &str = "z.";
 /// The position of a collection is written for each change, and is too short to pay for setting up
 /// a compressor.
 const PLAIN_BYTES_MAX: usize = 1 << 10;
-/// Space for the marks of 16 replicas in each partition.
+/// Limit on the bytes of a position after decompression: enough for the cursors of 16 replicas in
+/// each partition.
 const POSITION_BYTES_MAX: u64 = 128 << 10;
 
 #[cfg(test)]

@@ -97,7 +97,7 @@ struct PositionStep {
 /// A cursor, compared with the part's previous one.
 #[derive(Serialize, Deserialize)]
 enum CursorChange {
-    /// Only the positions of the marks differ.
+    /// The cursor names the same replicas, and only their places in the change feeds differ.
     #[serde(rename = "m")]
     Moved(Vec<Lsn>),
     #[serde(rename = "r")]
@@ -163,7 +163,7 @@ impl CursorChange {
     }
 }
 
-/// Returns `cursor` with its marks at these positions.
+/// Returns `cursor` with these places in the change feeds of its replicas.
 fn moved(cursor: &Bytes, lsns: &[Lsn]) -> Option<Bytes> {
     Some(CursorContent::decode(cursor)?.with_lsns(lsns)?.encode())
 }

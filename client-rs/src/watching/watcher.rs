@@ -1,13 +1,14 @@
 //! Runs a watch of a key, a collection, a subtree or a keyspace, for the native client and for
 //! HTTP. A `WatchSender` performs the requests.
 //!
-//! Shape: each part of the position has at most one request in flight. First all parts take their
-//! cursors. Then `LISTING_MAX` at a time list their content, and follow their changes afterwards;
-//! `CaughtUp` comes after the last listing. Parts that are not listed yet fetch their changes now
-//! and then, so that their cursors do not grow old. If one part has lost changes, all start again,
-//! because the reader of `Restarted` cannot know which keys belong to that part.
-//! A failed request is repeated, and its error is reported once it has lasted for the sender's
-//! patience.
+//! A *part* is one partition of a subtree or keyspace, or the whole watch of a key or a collection.
+//! Each part has at most one request in flight. First all parts take their cursors. Then
+//! `LISTING_MAX` at a time list their content, and follow their changes afterwards; `CaughtUp`
+//! comes after the last listing. Parts that are not listed yet fetch their changes now and then, so
+//! that their cursors do not grow old. If one part has lost changes, all start again, because the
+//! reader of `Restarted` cannot know which keys belong to that part.
+//! A failed request is repeated, and its error is reported once it has lasted as long as the sender
+//! allows.
 //! Invariants: a position never passes an event that was not returned. No row is returned before
 //! all parts have cursors: a reader can be ahead of its stored position, and must still hear that
 //! such a row was deleted. Source: docs/design/requests.md#watches.
@@ -61,8 +62,9 @@ pub struct Watcher<S: WatchSender> {
     preparing: BTreeSet<u16>,
     /// The parts whose last request has failed.
     failing: BTreeMap<u16, FailedRequests>,
-    /// The cursors of the listed parts, with their receipts. The position has none, because its
-    /// reader can be ahead of it.
+    /// The cursors of the listed parts, with their *receipts*: the part of a cursor that tells the
+    /// node which states it need not send again. The stored position has none, because its reader
+    /// may have seen later states than the position says.
     receipts: BTreeMap<u16, Bytes>,
     began: Instant,
 }
@@ -201,11 +203,15 @@ impl<S: WatchSender> Watcher<S> {
 
     fn send_due(&mut self) {
         let now = Instant::now();
+        // While any part lacks its cursor, only such parts send requests.
         let is_beginning = self.position.stages.iter().any(lacks_cursor);
         let preparing_max = if is_beginning { BEGINNING_MAX } else { LISTING_MAX };
         for (part, refresh_at) in std::mem::take(&mut self.idle) {
             let stage = self.position.stages[usize::from(part)].clone();
             let is_due = lacks_cursor(&stage) == is_beginning;
+            // A listed part waits for changes. Any other gets its cursor or its next page, if not
+            // too many do that already. A part that must wait for its listing keeps its cursor
+            // fresh.
             if is_due && is_listed(&stage) {
                 let stage = self
                     .receipts

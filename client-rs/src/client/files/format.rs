@@ -163,8 +163,9 @@ pub(super) fn invalid(reason: String) -> Error {
 
 pub(super) const CHUNK_BYTES: u64 = 256 << 10;
 pub(super) const FILE_BYTES_MAX: u64 = 4_096 * CHUNK_BYTES;
-/// The ages at which an upload may be committed, and at which a sweep spares it. The gaps between
-/// the two keep a sweep away from a commit, without a lock.
+/// The ages at which an upload may be committed, and at which a sweep spares it. The second range
+/// is much wider, so a sweep never deletes chunks that are about to be committed, even if clocks
+/// differ. That needs no lock.
 pub(super) const COMMIT_HOURS: RangeInclusive<i64> = -12..=3 * 24;
 pub(super) const SPARED_HOURS: RangeInclusive<i64> = -24..=7 * 24;
 

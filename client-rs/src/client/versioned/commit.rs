@@ -18,7 +18,7 @@ use shoal_protocol::transaction::{
 
 use super::action::misuse;
 use super::{Action, Current, Versioned};
-use crate::client::engine::{Engine, Left};
+use crate::client::engine::{Engine, SentFlag};
 use crate::client::operate::not_a;
 use crate::client::{Client, Key, spans};
 use crate::error::{Error, RefusedAction};
@@ -127,8 +127,8 @@ pub(super) async fn can_follow(actions: &[Action], error: &Error) -> bool {
     !gone.is_empty()
 }
 
-/// An idempotency key from before a drop may have committed in the old keyspace. The restored one
-/// has the effects but not the key, so they would count twice.
+/// Refuses an idempotency key that is older than the drop of a keyspace. It may have committed in
+/// the old keyspace. The restored one has the effects but not the key, so they would count twice.
 fn refuse_repetition_after_drop(actions: &[Action], given: IdempotencyKey) -> Result<(), Error> {
     let mut predecessors = actions.iter().filter_map(|action| action.key.key.info.predecessor());
     match predecessors.find(|predecessor| given.stamp <= Stamp::of(predecessor.left_at)) {
@@ -198,7 +198,7 @@ impl Engine {
         // The nearest replica of one key coordinates.
         let key = most_confined(actions)?;
         self.refresh_routes(key.info.spec.class);
-        self.revive_lost();
+        self.reconnect_lost();
         if self.clock.instant() >= deadline {
             return Err(Error::Timeout);
         }
@@ -213,7 +213,8 @@ impl Engine {
             replicas.last().map(|target| self.pool.cost(target, grant.actor).0).unwrap_or_default();
         replicas.sort_by_key(|target| self.routes.is_slow(key.info.spec.class, target));
 
-        // A second coordinator aborts the first one, which may only be waiting for an intent.
+        // A second coordinator aborts the first one, which may only be waiting for a key that
+        // another transaction has prepared. So a transaction that writes is hedged late.
         let is_snapshot = matches!(request, ClientRequest::Transaction(transaction) if transaction.is_read_only());
         let attempts = if is_snapshot {
             self.attempts(Repeat::Reads, deadline, &candidates)
@@ -221,10 +222,10 @@ impl Engine {
             self.attempts(Repeat::CountsOnce, deadline, &candidates)
                 .unhedged_for(2 * intent_patience(farthest))
         };
-        let send = |target: Arc<Target>, left: Left| async move {
+        let send = |target: Arc<Target>, sent_flag: SentFlag| async move {
             let call =
                 || ClientCall { deadline_ms: self.deadline_ms(deadline), request: request.clone() };
-            match self.pool.call(&target, grant, call, &left).await {
+            match self.pool.call(&target, grant, call, &sent_flag).await {
                 // A conflict is recorded, so it is the outcome of all attempts.
                 Err(End::Responded(error @ RequestError::Conflict)) => {
                     Ok(Err(Error::Request(error)))
@@ -238,15 +239,18 @@ impl Engine {
         match reply {
             Ok(reply) => reply.response,
             Err(failure) => {
-                let notice =
-                    |error, action: &Action| self.noticed(&action.key.key.info, &session, error);
+                let notice = |error, action: &Action| {
+                    self.drop_outdated(&action.key.key.info, &session, error)
+                };
                 Err(actions.iter().fold(failure.into_error(None), notice))
             }
         }
     }
 }
 
-/// Returns the first key whose regions may see all the others. There must be an action.
+/// Returns the key whose replicas coordinate. The data of a *confined* keyspace must stay in its
+/// regions, and the coordinator sees all keys. So this is a key whose regions all confined keys
+/// allow. There must be an action.
 fn most_confined(actions: &[Action]) -> Result<&Key, Error> {
     let confined = actions.iter().filter_map(|action| {
         let area = action.key.key.info.area.as_ref()?;

@@ -3,7 +3,8 @@
 //!
 //! Shape: the function owns its `Transaction`, which shares a `Run` with the loop. If it borrowed
 //! one, the compiler could not prove the future of the loop to be `Send`.
-//! A loop that has lost takes `turns` before it runs again.
+//! After a conflict, the loop waits for its turn on the contended keys (`turns`) before it runs the
+//! function again.
 //! Source: Kung and Robinson (1981), "On optimistic methods for concurrency control".
 //! Invariant: each read checks all earlier ones, so the function sees only states that have
 //! existed.
@@ -176,9 +177,10 @@ impl Client {
                 node_turn = self.take_node_turn(&contended, losses_at_nodes, deadline).await?;
             }
 
+            // Run the function. Its writes are only collected.
             let tx =
                 Transaction { client: self.clone(), run: Arc::default(), reading: Arc::default() };
-            let returned = ticket.lapsing(function(tx.clone())).await;
+            let returned = ticket.run_or_lose_turn(function(tx.clone())).await;
             let changed = locked(&tx.run).read_and_written();
             let actions = locked(&tx.run).end().filter(|_| returned.is_ok());
 
@@ -188,12 +190,14 @@ impl Client {
             let mut committed = Ok(());
             if let Some(actions) = actions.filter(|_| !is_overtaken) {
                 let turn = node_turn.take().map(|turn| turn.id);
-                committed = ticket.lapsing(tx.send(&actions, turn)).await.map(drop);
+                committed = ticket.run_or_lose_turn(tx.send(&actions, turn)).await.map(drop);
             }
             if let Some(unused) = node_turn {
                 unused.end(engine).await;
             }
 
+            // Without a conflict, this run's result is final. Otherwise note the keys, and run
+            // again.
             let has_lost_at_node = locked(&tx.run).has_conflict;
             if !has_lost_at_node && !is_overtaken {
                 return committed.map(|()| returned);
@@ -298,7 +302,8 @@ impl Transaction {
             return run.edit(Action::add(key, by, bounds));
         };
 
-        // An addition cannot depend on a version, but the put of its result can.
+        // The key was read, so the write must be conditional on its version. An addition cannot
+        // have such a condition, so its result is computed here and put.
         run.check_unwritten(key)?;
         let refused = |unmet| {
             Error::Refused(vec![RefusedAction { index: 0, address: address.clone(), unmet }])
@@ -352,6 +357,7 @@ impl Transaction {
             Ok(results) => return Ok(results),
             Err(error) => error,
         };
+        // If a keyspace was dropped and created again, the next run uses the new one.
         let is_restored = can_follow(actions, &error).await;
 
         let mut run = locked(&self.run);

@@ -1,8 +1,10 @@
 //! Turns for transaction loops that compete for keys: first among the loops of this client, and
 //! then at a node, among those of all clients.
 //!
-//! Shape: each key has a queue of tickets. A ticket enters the queues of all its keys at once, and
-//! has its turn when it is first in each. So no two tickets wait for each other.
+//! Optimistic transactions on one busy key mostly abort each other. So those that have had a
+//! conflict go one after the other. Each key has a queue of tickets. A ticket enters the queues of
+//! all its keys at once, and has its turn when it is first in each. So no two tickets wait for each
+//! other.
 //! Source: docs/design/transactions.md#turns.
 //! Invariant: no guarantee rests on a turn; commits still check what they have read.
 
@@ -65,8 +67,9 @@ impl Ticket<'_> {
         let further: Vec<Address> = keys.filter(|key| !self.keys.contains(key)).collect();
         let mut queues = locked(&self.turns.0);
         if further.iter().any(|key| queues.contains_key(key)) {
-            // A loop that has waited commits in any case, also after its turn has lapsed. Otherwise
-            // each newcomer that wants the same second key would send it to the end of the queue.
+            // A loop that has waited commits in any case, also after it has lost its turn by a
+            // timeout. Otherwise each newcomer that wants the same second key would send it to the
+            // end of the queue.
             return self.has_waited;
         }
         for key in further {
@@ -78,7 +81,7 @@ impl Ticket<'_> {
 
     /// Awaits `work`, but gives up the turn if that takes long. The work may be waiting for another
     /// loop on the same keys.
-    pub(super) async fn lapsing<T>(&mut self, work: impl Future<Output = T>) -> T {
+    pub(super) async fn run_or_lose_turn<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         if !self.keys.is_empty() {
             if let Ok(result) = timeout(TURN_LAPSE, work.as_mut()).await {
@@ -133,7 +136,7 @@ impl NodeTurn {
         Ok(turn)
     }
 
-    /// Ends a turn that no commit has used. After an error it lapses.
+    /// Ends a turn that no commit has used. If this fails, the node ends it after a timeout.
     pub(super) async fn end(self, engine: &Arc<Engine>) {
         _ = self.send(engine, TurnCommand::End, engine.clock.instant() + TURN_LAPSE).await;
     }
