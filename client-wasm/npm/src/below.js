@@ -1,7 +1,8 @@
 // Queries of a subtree, over the JSON API. Types and their documentation: below.d.ts.
 //
-// Shape: the live queries of a subtree share one stream of changes. An event only tells them to run
-// again.
+// A *subtree* is a collection with all collections below it. The replica does not hold it, so each
+// query asks a node. The live queries of a subtree share one stream of changes. An event only tells
+// them to run again.
 // Invariant: a query runs after the stream has opened and after each change, so its last result
 // misses nothing.
 
@@ -45,7 +46,11 @@ function memo() {
 function pause(failuresCount, signal) {
   return new Promise((resolve) => {
     if (signal.aborted) return resolve();
-    const end = () => (clearTimeout(timer), signal.removeEventListener('abort', end), resolve());
+    const end = () => {
+      clearTimeout(timer);
+      signal.removeEventListener('abort', end);
+      resolve();
+    };
     const timer = setTimeout(end, Math.min(REFRESH_MS * 2 ** failuresCount, BACKOFF_MAX_MS));
     signal.addEventListener('abort', end);
   });
@@ -160,7 +165,8 @@ class Changes extends Observable {
     for (let failuresCount = 0; !signal.aborted; await pause(failuresCount++, signal)) {
       try {
         for await (const { kind } of this.#open(signal)) {
-          // A new stream spares the whole content, which would follow.
+          // After `restarted` the node would send the whole content. A new stream begins at the
+          // present instead, and the queries run again anyway.
           if (kind === 'restarted') break;
           // Only the position has moved, so the queries need not run again.
           if (kind === 'progress') continue;
@@ -227,6 +233,7 @@ class LiveRows extends Observable {
     let seen;
     for (let failuresCount = 0; !signal.aborted; await pause(failuresCount, signal)) {
       try {
+        // Run the query when something has changed since the last run, or that run has failed.
         const isDue = () =>
           (changes.isOpen || changes.error) && (changes.version !== seen || failuresCount > 0);
         // `until` leaves its listener on the signal, so each wait gets one of its own.

@@ -2,7 +2,7 @@
 // call asks the nodes, by the JSON API.
 //
 // Invariants: all attempts of a write have one idempotency key, so it counts once. A holder counts
-// its lease from before it asked for it.
+// its lease from before it asked for it, so the lease ends here before it ends at any node.
 // Source: docs/guides/consistent.md, docs/reference/http.md#consistent-keyspaces. Types and their
 // documentation: consistent.d.ts.
 
@@ -20,7 +20,7 @@ import { exactValues } from './values/terms.js';
 
 const CALL_MS = 10_000;
 const PAUSE_MS = 100;
-const LOOK_EVERY_MS_MAX = 1000;
+const POLL_MS_MAX = 1000;
 
 const clients = new WeakMap();
 
@@ -42,7 +42,8 @@ function nodesOf(db) {
 // Makes the requests for operations and transactions.
 export class Nodes {
   #transport;
-  // By address: the exact value of the last read, if it has long numbers.
+  // By address: the exact value of the last read, if it has numbers that a double would round
+  // (`values/digits.js`).
   #digits = new Map();
   #slots = new Slots();
 
@@ -79,15 +80,17 @@ export class Nodes {
       keyspaces: [...new Set(actions.map(({ at }) => keyspaceOf(at)))],
       attemptMs: ATTEMPT_MS,
       mayWait: true,
-      // Commits that wait for this turn at a node may have filled the usual pool.
+      // A transaction that has its turn (`http/contention.js`) uses a pool of its own. Commits that
+      // wait behind it may have filled the usual one, which would be a deadlock.
       pool: hasTurn ? 'holders' : undefined,
-      read: (body) => (
-        this.#noteDigits(actions, body.results, exactValues.get(body)?.results),
-        body
-      ),
+      read: (body) => {
+        this.#noteDigits(actions, body.results, exactValues.get(body)?.results);
+        return body;
+      },
     });
     if (actions.every((action) => action.get || action.check))
       return this.#transport.request(requestOf(), call);
+    // An idempotency key of the application may have been used before, so it is never replaced.
     if (given != null) return this.#transport.decideAs(given, requestOf, call, !!given);
     return this.#slots.use((key) => this.#transport.decideAs(key, requestOf, call));
   };
@@ -200,6 +203,7 @@ export class Versioned {
       } catch (error) {
         if (!CHANGED.includes(error.code) || performance.now() > deadline) throw error;
       }
+      // Another writer came in between. The random pause keeps the two from colliding again.
       await sleep(Math.random() * Math.min(2 ** failures, PAUSE_MS));
     }
   }
@@ -266,7 +270,7 @@ async function contend(key, { seconds = 10, holder = null, wait = true, signal, 
     // A read costs the nodes less than a refused write.
     do
       await sleep(
-        Math.min(Math.min(seconds * 100, LOOK_EVERY_MS_MAX) * (0.5 + Math.random()), leftMs()),
+        Math.min(Math.min(seconds * 100, POLL_MS_MAX) * (0.5 + Math.random()), leftMs()),
         signal,
       );
     while (
@@ -283,8 +287,8 @@ async function contend(key, { seconds = 10, holder = null, wait = true, signal, 
 class Lease {
   #key;
   #length;
-  // When the last successful request began. The monotonic clock may stand still while a device
-  // sleeps, so both clocks count.
+  // When the last successful request began. The monotonic clock may stop while a device sleeps, so
+  // both clocks count.
   #requested;
   #isReleased = false;
   #lost = new AbortController();

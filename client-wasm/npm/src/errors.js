@@ -51,7 +51,10 @@ export function within(ms, message, work) {
   const late = new AbortController();
   let timer;
   return new Promise((resolve, reject) => {
-    timer = setTimeout(() => (reject(new ShoalError('timeout', message)), late.abort()), ms);
+    timer = setTimeout(() => {
+      reject(new ShoalError('timeout', message));
+      late.abort();
+    }, ms);
     Promise.resolve(work(late.signal)).then(resolve, reject);
   }).finally(() => clearTimeout(timer));
 }

@@ -1,7 +1,8 @@
 // The entry point `shoal-client/files`: what a page sees of files. Types and their documentation:
 // files.d.ts.
 //
-// Invariant: no byte of a file passes through the replica, its outbox or its connection.
+// Invariant: no byte of a file passes through the replica, its outbox or its connection, so a large
+// file never delays the writes of documents.
 
 import { ShoalError } from './errors.js';
 import {
@@ -98,6 +99,7 @@ class BrowserFiles {
 
   async delete(id) {
     const job = { state: 'queued', isDelete: true, path: this.#path, id, at: this.#queue.stamp() };
+    // If no node has the file yet, the delete only cancels its upload.
     const next = (entry) =>
       entry?.isDelete ? undefined : { ...job, isCancel: isUpload(entry) && !mayBeCommitted(entry) };
     await this.#queue.change(this.#keyOf(id), next, { isDelete: true });
@@ -148,7 +150,10 @@ class BrowserFiles {
     return queue.downloads.take(key, call, async () => {
       const [entry, blob] = await (await queue.store()).read(key);
       if (entry?.isDelete) throw notFound(id);
-      if (blob) return (queue.touch(key).catch(() => {}), { info: infoOf(entry), blob });
+      if (blob) {
+        queue.touch(key).catch(() => {});
+        return { info: infoOf(entry), blob };
+      }
 
       const file = await queue.downloads.take(
         'all',
@@ -195,10 +200,10 @@ class LiveFile extends Observable {
     this.#load = load;
     const { subscribe } = this;
     const onDelete = (deleted) => deleted === key && this.#fetch();
-    const onClose = () => (
-      this.#fetching?.abort(),
-      this.#show({ state: 'failed', error: closed() })
-    );
+    const onClose = () => {
+      this.#fetching?.abort();
+      this.#show({ state: 'failed', error: closed() });
+    };
     let count = 0;
     let forget;
 

@@ -24,6 +24,7 @@ export function notifyNow() {
 function notify() {
   if (isNotifying) return;
   isNotifying = true;
+  // A listener can change further objects. The loop reaches those, too.
   for (const listeners of due) {
     due.delete(listeners);
     for (const listener of [...listeners]) {
@@ -71,17 +72,22 @@ export class Observable {
     due.add(this.#listeners);
   }
 
+  // Resolves when `isSo()` holds. Fails if this object ends first, or with the reason of `signal`.
   until(isSo, signal) {
     return new Promise((resolve, reject) => {
       if (signal?.aborted) return reject(signal.reason);
-      const look = () => {
+      const check = () => {
         if (!isSo() && !this.isOver) return;
         stop();
-        isSo() ? resolve() : reject(closed());
+        if (isSo()) resolve();
+        else reject(closed());
       };
-      const stop = this.subscribe(look);
-      signal?.addEventListener('abort', () => (stop(), reject(signal.reason)));
-      look();
+      const stop = this.subscribe(check);
+      signal?.addEventListener('abort', () => {
+        stop();
+        reject(signal.reason);
+      });
+      check();
     });
   }
 

@@ -112,6 +112,7 @@ export class Client extends Queries {
     const copy = valueOf(value);
     checkAfter(after);
     return this.#keys.inTurn(at, options, async (turn) => {
+      // With siblings, a put replaces only what its context has seen, so the key is read first.
       const seen =
         after ??
         (turn.settings.conflict === 'siblings'
@@ -126,8 +127,8 @@ export class Client extends Queries {
     const { w, level } = writeOptions(options, 'expiresIn w level');
     return this.#keys.inTurn(at, options, async (turn) => {
       const { call, settings } = turn;
-      // Without siblings, the write replaces values that a weak read has missed. So the caller must
-      // ask for it.
+      // A *weak* read asks only one replica, if no quorum responds. Without siblings, the write
+      // would replace values that such a read has missed. So the caller must ask for it, with `w`.
       const mayBeWeak = settings.conflict === 'siblings' || (!settings.consistent && w != null);
       for (;;) {
         const after = await (mayBeWeak

@@ -35,7 +35,8 @@ function sync(documents, { collection, begin, write, commit, markReady, markErro
       write(
         value ? { type: known.has(key) ? 'update' : 'insert', value } : { type: 'delete', key },
       );
-      value ? known.add(key) : known.delete(key);
+      if (value) known.add(key);
+      else known.delete(key);
     }
     commit();
     if (isComplete && collection.status !== 'ready') markReady();

@@ -15,7 +15,7 @@ import init, { Sandbox } from './sandbox.js';
 import { Reading, projectionOf, rowOf } from './values/views.js';
 
 // How long a client waits for a change before the node responds that there was none.
-const LAPSE_MS = 10_000;
+const WATCH_WAIT_MS = 10_000;
 
 export async function sandbox({
   replicas = 2,
@@ -76,7 +76,10 @@ class Node {
 
   constructor(sandbox) {
     this.#sandbox = sandbox;
-    this.#timer = setInterval(() => (sandbox.lapse(), this.#deliver()), LAPSE_MS);
+    this.#timer = setInterval(() => {
+      sandbox.lapse();
+      this.#deliver();
+    }, WATCH_WAIT_MS);
     this.#timer.unref?.();
   }
 
@@ -105,8 +108,8 @@ class Node {
     const all = this.#sandbox
       .readings(keyspace, Date.now())
       .filter(([collection]) => !scope || collection === scope);
-    const matches = all.flatMap(([collection, key, ...told]) => {
-      const reading = new Reading(told);
+    const matches = all.flatMap(([collection, key, ...reported]) => {
+      const reading = new Reading(reported);
       const match = query.match(collection, key, reading);
       return match ? [{ ...match, collection, reading }] : [];
     });

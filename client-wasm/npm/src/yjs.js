@@ -7,7 +7,7 @@
 // run contains the one before, and replaces it in the browser unless it may have been sent
 // (`replica/parking.js`).
 // With a connection, every write may have been sent. So while nodes delay writes, edits are merged
-// in the stash (`page/stash.js`) instead.
+// in `localStorage` (the *stash*, `page/stash.js`) instead.
 // Invariants: a key never gets another value. Compaction deletes a key only after nodes have
 // acknowledged a snapshot, under a new key, that contains it. So compactors need no coordination,
 // and can stop at any point.
@@ -25,7 +25,8 @@ const COMPACTION_COUNT_MIN = 50;
 // amplification.
 const SMALL_BYTES_MAX = 16 << 10;
 // With this many of its updates pending, a provider writes no small ones by itself. Guess: no
-// healthy node takes that long.
+// healthy node takes that long. With fewer, other users would see edits later. With more, a slow
+// node would get more small keys.
 const PENDING_COUNT_MAX = 16;
 // The last events of a page. Neither comes in all cases.
 const LEAVING = ['pagehide', 'visibilitychange'];
@@ -80,7 +81,10 @@ export class ShoalProvider {
     const changed = (rows, isComplete) => {
       if (isComplete) caughtUp();
       this.#receive(rows);
-      if (isComplete && this.#initial) (this.#bufferInitial(), this.#write());
+      if (isComplete && this.#initial) {
+        this.#bufferInitial();
+        this.#write();
+      }
       this.#reviewRejected();
     };
     // This comes first, because it throws if the tab does not keep the document.
@@ -148,9 +152,8 @@ export class ShoalProvider {
       const update = this.#updates.get(id) ?? { parts: new Map() };
       if (bytes instanceof Uint8Array) {
         update.parts.set(key, { index, bytes, pending });
-        pending && !isSnapshot
-          ? this.#unconfirmed.set(key, { bytes })
-          : this.#unconfirmed.delete(key);
+        if (pending && !isSnapshot) this.#unconfirmed.set(key, { bytes });
+        else this.#unconfirmed.delete(key);
         if (RUN.test(key)) this.#unconfirmed.delete(stepped(key, -1));
         if (update.parts.size === count && !update.bytes) arrived.add(id);
       } else {
@@ -159,7 +162,8 @@ export class ShoalProvider {
         update.bytes = undefined;
         arrived.delete(id);
       }
-      update.parts.size > 0 ? this.#updates.set(id, update) : this.#updates.delete(id);
+      if (update.parts.size > 0) this.#updates.set(id, update);
+      else this.#updates.delete(id);
     }
     // Yjs accepts any order, but is fastest if updates follow their dependencies.
     if (arrived.size > 0)
@@ -198,10 +202,10 @@ export class ShoalProvider {
 
   #pause() {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(
-      () => ((this.#timer = undefined), this.#writeIfDue()),
-      this.#options.intervalMs,
-    );
+    this.#timer = setTimeout(() => {
+      this.#timer = undefined;
+      this.#writeIfDue();
+    }, this.#options.intervalMs);
   }
 
   #writeIfDue = () => {
@@ -267,9 +271,8 @@ export class ShoalProvider {
       // This tab may never see the write listed, if another one discards it.
       write.acked.catch(({ code }) => {
         const [key] = parts[at];
-        code === 'replaced'
-          ? this.#unconfirmed.delete(key)
-          : Object.assign(this.#unconfirmed.get(key) ?? {}, { isRefused: true });
+        if (code === 'replaced') this.#unconfirmed.delete(key);
+        else Object.assign(this.#unconfirmed.get(key) ?? {}, { isRefused: true });
       });
     }
     return writes;
@@ -353,6 +356,7 @@ export class ShoalProvider {
         .sort((a, b) => a.bytes.length - b.bytes.length);
       if (updates.length < this.#threshold) return;
       let total = updates.reduce((sum, { bytes }) => sum + bytes.length, 0);
+      // Leave out large updates that would make up most of the snapshot.
       while (updates.at(-1).bytes.length > Math.max(SMALL_BYTES_MAX, total / 2))
         total -= updates.pop().bytes.length;
 

@@ -31,9 +31,9 @@ export const notFound = (id) =>
 export const incomplete = (message) =>
   Object.assign(new ShoalError('incomplete', message), { retryable: true });
 
-// An upload's id begins with its start time. `now` is a node's clock, in milliseconds. A client
-// commits an upload for 3 days, and a sweep deletes its chunks only after 7, so no sweep deletes
-// chunks during their commit. The negative ages allow for clock skew.
+// An upload's id begins with its start time. `now` is a node's clock, in milliseconds. A client may
+// commit an upload during its first 3 days, and a sweep deletes its chunks only after 7, so no
+// sweep deletes chunks during their commit. The negative ages allow for clock skew.
 export const newUpload = (now) => hex(now, 12) + randomHex().slice(24);
 export const mayCommit = (upload, now) => isAged(upload, now, -0.5, 3);
 export const maySweep = (upload, now) => !isAged(upload, now, -1, 7);

@@ -3,8 +3,8 @@
 // Shape: each tab repeats one *step* under a Web Lock: it reads a job from the store, sends at most
 // one chunk, and stores the progress. So any tab continues where another has ended, and a tab
 // without a token blocks no other.
-// Invariants: a step never overwrites a delete that came meanwhile. Only a commit or a delete takes
-// a file out of the queue.
+// Invariants: a step never overwrites a delete that came meanwhile. Only a commit (the write of the
+// manifest) or a delete takes a file out of the queue.
 
 import { ShoalError } from '../errors.js';
 import { Turns, onAbort, sleep } from '../http/call.js';
@@ -21,8 +21,8 @@ const PAUSE_FIRST_MS = 500;
 const PAUSE_MS_MAX = 30_000;
 // A smaller file counts as this much of the cache, which bounds the number of entries.
 const ENTRY_BYTES_MIN = 16 * 1024;
-// The errors that are no verdict on a file, beside the retryable ones.
-const PASSING = ['unauthenticated', 'other_user', 'storage', 'closed'];
+// Errors that say nothing about the file, so that its job is tried again, as after a retryable one.
+const TRANSIENT = ['unauthenticated', 'other_user', 'storage', 'closed'];
 
 export const isUpload = (entry) => entry?.state === 'queued' && !entry.isDelete;
 export const sentBytesOf = ({ size, sha256 = [] }) => Math.min(size, sha256.length * CHUNK_BYTES);
@@ -37,7 +37,8 @@ export class FileQueue extends Observable {
   onDelete = new Set();
   downloads = new Turns();
   #db;
-  // That of the database, the lock, the channel and the count for `logout`; none in memory.
+  // The name of the database, the lock, the channel and the count for `logout`; none if files stay
+  // in memory.
   #name;
   #store;
   #channel;
@@ -60,9 +61,10 @@ export class FileQueue extends Observable {
 
   async store() {
     if (this.isOver) throw closed();
-    return (this.#store ??= this.#open().catch(
-      (error) => ((this.#store = null), Promise.reject(error)),
-    ));
+    return (this.#store ??= this.#open().catch((error) => {
+      this.#store = null;
+      return Promise.reject(error);
+    }));
   }
 
   async #open() {
@@ -206,7 +208,8 @@ export class FileQueue extends Observable {
     try {
       await this.keysOf(path).deleteFile(id);
     } catch (error) {
-      if (this.#isPassing(error)) throw error;
+      if (this.#isTransient(error)) throw error;
+      // A cancelled upload was never visible, so it does not matter that its delete is refused.
       isRefused = !isCancel;
       if (isRefused) console.warn(`Shoal cannot delete the file ${path}/${id}: ${error.message}`);
     }
@@ -218,7 +221,7 @@ export class FileQueue extends Observable {
     try {
       next = await this.#advance(job);
     } catch (cause) {
-      if (this.#isPassing(cause)) throw cause;
+      if (this.#isTransient(cause)) throw cause;
       // Other errors are those of reading the blob.
       const error = [
         cause instanceof ShoalError ? cause.code : 'storage',
@@ -266,6 +269,7 @@ export class FileQueue extends Observable {
     return { ...job, upload: null, sha256: [] };
   }
 
+  // Deletes the chunks of abandoned uploads, at most once a day for each path and prefix.
   async #sweep({ path, prefix = '' }) {
     const claim = (last) =>
       Math.abs(Date.now() - last?.at) < DAY_MS ? undefined : { state: 'swept', at: Date.now() };
@@ -273,7 +277,7 @@ export class FileQueue extends Observable {
       await this.keysOf(path).sweep(prefix);
   }
 
-  #isPassing(error) {
-    return this.isOver || error.retryable || PASSING.includes(error.code);
+  #isTransient(error) {
+    return this.isOver || error.retryable || TRANSIENT.includes(error.code);
   }
 }

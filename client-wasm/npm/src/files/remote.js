@@ -3,7 +3,7 @@
 // Shape: `Files` is what servers use. It shares the steps of `FileKeys` with the queue of a
 // browser.
 // Source: docs/formats/files.md. Invariants: a manifest is written after its chunks, and deleted
-// before them. Each step can be repeated.
+// before them, so a reader that finds it finds a whole file. Each step can be repeated.
 
 import { ShoalError } from '../errors.js';
 import { Call, only } from '../http/call.js';
@@ -237,6 +237,7 @@ export class FileKeys {
         if (upload) run.uploads.add(upload);
       }
       const { stem, upload } = keys.at(-1) ?? {};
+      // Skip the other chunks of this upload: `~` sorts after all hex digits.
       place = cursor && (upload ? { from: `${stem}~${upload}~~` } : { ...place, cursor });
     }
     if (run) yield run;
@@ -266,7 +267,8 @@ export class FileKeys {
     try {
       await this.#send('PUT', key, { quorum: 'strict' }, { ...content, attemptMs: this.#chunkMs });
     } catch (error) {
-      // The right `create` refuses the repetition of a put whose response was lost.
+      // A user with only the right `create` may not overwrite a key. So the repetition of a put
+      // whose response was lost is forbidden, although the key has the wanted content.
       if (
         error?.code !== 'forbidden' ||
         !(await isEqual(await this.#read(key, {}, this.#chunkMs).catch(ignoring('forbidden'))))

@@ -53,7 +53,8 @@ class BrowserFileStore {
       entries.get(key).onsuccess = ({ target }) => {
         entry = next(target.result);
         if (entry === undefined) return;
-        entry ? entries.put({ ...entry, key }, key) : entries.delete(key);
+        if (entry) entries.put({ ...entry, key }, key);
+        else entries.delete(key);
         if (!entry || entry.isDelete) blobs.delete(key);
         else if (blob) blobs.put(blob, key);
       };

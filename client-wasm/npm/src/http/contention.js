@@ -1,8 +1,10 @@
 // Decides when the next run of a transaction's function may begin.
 //
-// Shape: a loop collects the keys on which it has lost. Before the next run it waits for its *local
-// turn* on them, among the loops of its client. If it has lost at a node, it then also waits for a
-// *turn at a node*, among the loops of all clients.
+// Optimistic transactions on one busy key mostly abort each other, so those that have had a
+// conflict take *turns*. A turn *lapses* after `TURN_MS`. A transaction's loop collects the keys on
+// which it has *lost*: another writer came first. Before the next run it waits for its *local turn*
+// on them, among the loops of its client. If it has lost at a node, it then also waits for a *turn
+// at a node*, among the loops of all clients.
 // Units: milliseconds of `performance.now()`. Source: docs/design/transactions.md.
 
 import { ShoalError } from '../errors.js';
@@ -155,7 +157,8 @@ export class Contention {
     }
   }
 
-  // Nobody waits for this attempt, and it is not repeated, because the turn lapses anyway.
+  // Ends a turn that no commit has used. The request is neither awaited nor repeated, because the
+  // turn lapses anyway.
   #endNodeTurn() {
     if (!this.#nodeTurn) return;
     const { id, keys, node } = this.#nodeTurn;
@@ -187,7 +190,7 @@ const turnRequest = (body, keys) => ({
   path: 'turn',
   body: stringify(body),
   keyspaces: [...new Set(keys.map(keyspaceOf))],
-  isUnjudged: true,
+  isUnmeasured: true,
 });
 
 export const conflict = () =>

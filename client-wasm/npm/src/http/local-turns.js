@@ -5,8 +5,8 @@
 // Invariants: no guarantee rests on a turn, because commits check versions. No empty queue is kept.
 // Source: docs/design/transactions.md.
 
-// A turn lapses after this time, so that a slow or nested function blocks nobody for long. Nodes
-// use the same time.
+// A turn lapses after this time, so that a slow or nested function does not block the others for
+// long. Nodes use the same time.
 export const TURN_MS = 1000;
 
 export class LocalTurns {

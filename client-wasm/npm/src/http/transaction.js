@@ -51,6 +51,7 @@ export async function transaction(send, work, contention) {
         await run.commit();
         return result;
       } catch (error) {
+        // After a conflict the function runs again, whichever error it has made of that.
         if (!run.hasLost) throw error;
       }
 
@@ -112,7 +113,8 @@ class Run {
     const writes = [...this.#writes].map(([path, action], index) => {
       const read = this.#reads.get(path);
       if (!read) return action;
-      // An addition takes no condition.
+      // The key was read, so the write must be conditional on its version. An addition cannot have
+      // such a condition, so its result is computed here and put.
       if ('add' in action)
         action = { at: action.at, put: sumOf(read, action, index), fence: action.fence };
       const keepsExpiry =
@@ -126,6 +128,8 @@ class Run {
       };
     });
 
+    // If another run of this client is about to change these keys, the commit would only be
+    // refused.
     this.hasLost ||= !this.#contention.claim(this.readAndWritten);
     await this.#perform(writes, this.#sendCommit);
   }

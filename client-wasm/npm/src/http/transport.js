@@ -13,14 +13,15 @@
 //   chosen node;
 // - `attemptMs`, the least time for an attempt; `isUrgent`, if it waits for no other call; and a
 //   number of nodes to `skip`;
-// - `mayWait`, if a healthy node can hold it in a queue, and `isUnjudged`, if its time says nothing
-//   about a node;
+// - `mayWait`, if a healthy node can hold it in a queue, and `isUnmeasured`, if its time says
+//   nothing about a node;
 // - a `pool` of `poolSize` attempts in flight, if it does not count towards the usual ones.
 // *Routes* have `locate(request, call)`, which resolves to `{ count, choose(failed) }`, and learn
 // from `failed` and `served`. Servers override `attempt` and `deliver` (server/transport.js).
 // Source: docs/design/requests.md#retries.
-// Invariants: a write that may be stored is never reported as refused. One that would count again
-// is then not repeated.
+// Invariants: a write that may be stored is never reported as refused, because the application
+// would then make it again. If it would count again, it is not repeated either. `#repeat` is the
+// loop of attempts, and `#sendOnce` is one of them.
 
 import { ShoalError } from '../errors.js';
 import { parseWithDigits } from '../values/digits.js';
@@ -29,7 +30,8 @@ import { Call, Turns, UnknownOutcome, checkTimeout, sleep } from './call.js';
 
 // The refusals that say that a key is not as it was read.
 export const CHANGED = ['changed', 'exists', 'absent'];
-// The refusals that hold for all attempts of a write.
+// The refusals that nodes store under the idempotency key of a write. They hold for all its
+// attempts, so they are final even after one with an unknown outcome.
 export const VERDICTS = [
   ...CHANGED,
   'too_little',
@@ -173,8 +175,8 @@ export class Transport {
     }
   }
 
-  // Sends the write `requestOf(idempotencyKey)`, which counts once. A sequence slot takes one write
-  // at a time.
+  // Sends the write `requestOf(idempotencyKey)`, which counts once. The key is a slot (see
+  // `slots.js`) and a timestamp. A slot takes one write at a time.
   async decide(requestOf, call) {
     const slot = this.#slots.pop() ?? newSlot();
     this.#stamp = Math.max(this.#stamp + 1, Date.now() * 1000);
@@ -197,6 +199,8 @@ export class Transport {
         if (isRefused && mayBeUsed)
           throw new UnknownOutcome(error.message, { idempotency_key: key });
         if (!isRefused || !key) throw error;
+        // The key's timestamp was not accepted, so nothing was applied. The node names one that
+        // fits.
         key = error.problem.idempotency_key;
       }
     }
@@ -307,6 +311,7 @@ export class Transport {
     return { read, mayBeAbsent: request.mayBeAbsent };
   }
 
+  // Makes attempts until one succeeds, or no further one can help.
   async #repeat(request, call, state) {
     const { failed, skipped } = state;
     const { failsFast } = this.#options;
@@ -322,7 +327,7 @@ export class Transport {
         ? attempt()
         : this.turns.take(pool, call, attempt, poolSize));
       if (error === undefined) {
-        if (!request.isUnjudged) this.routes.served(node, [...skipped, ...failed]);
+        if (!request.isUnmeasured) this.routes.served(node, [...skipped, ...failed]);
         return result;
       }
       if (!(error instanceof ShoalError) || error === call.signal?.reason) throw error;
@@ -335,6 +340,7 @@ export class Transport {
       }
 
       failed.push(node);
+      // Stop if no other node can do better.
       if (!mayGoOn(error, failed, route) || (request.canFallBack && error.code === 'unavailable'))
         throw error;
       if (failsFast && error.code === 'no_token') throw error;
@@ -359,11 +365,13 @@ export class Transport {
     return expected && region !== expected ? request.guard(request, region, send) : result;
   }
 
+  // Makes one attempt. Sets `state.mayBeStored` if it was a write whose outcome is unknown.
   async #sendOnce(request, node, call, state) {
     const { repeat, attemptMs = 0 } = request;
     const headers = await this.headersOf(request, call);
     let ms = Math.min(call.leftMs, Math.max(call.ms * ATTEMPT_PART, attemptMs));
     if (request.mayWait && call.leftMs <= ms + LAST_ATTEMPT_MS) ms = call.leftMs;
+    // This write gets only one attempt, and so all of the time.
     if (repeat === 'counts_again') {
       await this.#probe(node, call, ms);
       ms = call.leftMs;

@@ -161,11 +161,13 @@ export class Source extends Observable {
     };
   }
 
+  // Resolves to whether a query needs the nodes. If this tab keeps its range, it first waits for
+  // that to arrive, or to fail.
   async #mustAsk({ range }, { signal, fromNodes } = {}) {
     const { rows, until, asksNodes } = this.#access;
     fromNodes ||= asksNodes;
     await until(
-      () => fromNodes || (rows.isTold && (rows.has(range) || !rows.keeps(range) || rows.error)),
+      () => fromNodes || (rows.isReported && (rows.has(range) || !rows.keeps(range) || rows.error)),
       signal,
     );
     return fromNodes || !rows.has(range);
@@ -229,21 +231,26 @@ export function feed(rows, convert, listener, prefix = '', range) {
   const note = (key) => key.startsWith(prefix) && due.add(key);
 
   const emit = () => {
-    for (const end = performance.now() + FEED_MS; rows.isTold && !isStopped && !rows.isOver;) {
+    for (const end = performance.now() + FEED_MS; rows.isReported && !isStopped && !rows.isOver;) {
+      // The first time, begin to follow changes, and to list the existing keys.
       keys ??= (stops.push(rows.follow(note)), rows.keys());
       for (let count = 0; count < FEED_ROWS && !isListed; count++) {
         const { value, done } = keys.next();
-        done ? (isListed = true) : note(value);
+        if (done) isListed = true;
+        else note(value);
       }
 
+      // Convert the next keys. A row that is gone or left out is reported only if it was shown.
       const changes = [];
       let count = 0;
       for (const key of due) {
         due.delete(key);
         const reading = rows.peek(key);
         const change = reading?.view.length > 0 && convert(key, reading);
-        if (change) (changes.push(change), shown.add(key));
-        else if (shown.delete(key))
+        if (change) {
+          changes.push(change);
+          shown.add(key);
+        } else if (shown.delete(key))
           changes.push({ key, value: undefined, pending: reading?.pending ?? false });
         if (++count === FEED_ROWS) break;
       }

@@ -1,7 +1,7 @@
 // The documents of a collection, checked by a Standard Schema.
 //
-// Shape: a row is checked when a result needs it, once for each reading. A write is checked by its
-// preview, so the schema sees what readers will see.
+// Shape: a row is checked when a result needs it, once for each state of its key. A write is
+// checked by its expected result (`preview.js`), so the schema sees what readers will see.
 // Invariant: the `id` of a document is its key, whatever its fields say. Policies prove authorship
 // by keys.
 
@@ -21,19 +21,19 @@ const LIFETIMES_MAX = 10_000;
 export class Documents extends Source {
   #access;
   #schema;
-  #verdicts = new WeakMap();
+  #validations = new WeakMap();
   #invalid;
 
   constructor(access, schema) {
     super(access, {
       schema,
-      local: (key, reading) => this.#verdict(key, reading).document,
+      local: (key, reading) => this.#validation(key, reading).document,
       remote: ({ key, value, lifetime }) => {
         this.#note(key, lifetime && viewOf(lifetime));
         return this.#check(key, value).document;
       },
       changed: (key, reading) => {
-        const value = this.#verdict(key, reading).document;
+        const value = this.#validation(key, reading).document;
         return value && { key, value, pending: reading.pending };
       },
     });
@@ -95,19 +95,23 @@ export class Documents extends Source {
     if (!this.#invalid) {
       const all = new Map();
       const convert = (key, reading) => {
-        const { issues } = this.#verdict(key, reading);
+        const { issues } = this.#validation(key, reading);
         return issues && { key, value: { id: key, value: rowOf(key, reading).value, issues } };
       };
       this.#invalid = new Variable(this.source, []);
       feed(this.source, convert, (changes) => {
-        for (const { key, value } of changes) value ? all.set(key, value) : all.delete(key);
+        for (const { key, value } of changes) {
+          if (value) all.set(key, value);
+          else all.delete(key);
+        }
         this.#invalid.set([...all.values()]);
       });
     }
     return this.#invalid;
   }
 
-  // Remembers the view whose expiries an update keeps, or forgets it.
+  // Remembers the expiry times that a node has shown for a document, so that an update keeps them.
+  // Without a `view`, forgets them.
   #note(id, view) {
     const { lifetimes } = this.source;
     lifetimes.delete(id);
@@ -116,13 +120,13 @@ export class Documents extends Source {
   }
 
   #shown(id, reading) {
-    return reading && ((reading.view.length > 0 && this.#verdict(id, reading).document) || null);
+    return reading && ((reading.view.length > 0 && this.#validation(id, reading).document) || null);
   }
 
-  #verdict(id, reading) {
-    if (!this.#verdicts.has(reading))
-      this.#verdicts.set(reading, this.#check(id, rowOf(id, reading).value));
-    return this.#verdicts.get(reading);
+  #validation(id, reading) {
+    if (!this.#validations.has(reading))
+      this.#validations.set(reading, this.#check(id, rowOf(id, reading).value));
+    return this.#validations.get(reading);
   }
 
   // Returns the `document`, or its `issues`. Whatever another writer has stored, it does not throw.
@@ -143,6 +147,7 @@ export class Documents extends Source {
     if ((fields?.id ?? key) !== key) throw new ShoalError('bad_request', '`id` cannot change');
     const parts = partsOf(fields, [], form).filter(([, , , path]) => path[0] !== 'id');
     return this.#access.write({ key: checkKey(key), what: 'patch', form, text: parts }, (write) => {
+      // An update keeps the expiry of each field. `form` is set for an insert.
       if (!form)
         for (const part of parts) part.push(keptExpiry(this.source, key, part[3], write.conflict));
       if (!this.#schema) return;
@@ -200,11 +205,11 @@ const viewOf = ({ expires_at, fields }) => [
 ];
 
 // Returns the expiry of the value at a path, or else that of its document. Under `delete_wins` a
-// field ends with its document in any case. It gets no date for that, because the document may be
-// prolonged before an offline update arrives.
+// field ends with its document in any case. It gets no expiry of its own for that, because the
+// document may be prolonged before an offline update arrives.
 function keptExpiry(rows, key, path, conflict) {
   const view = (!rows.knows(key) && rows.lifetimes.get(key)) || rows.get(key)?.view || [];
-  // A read of a node can be old. A date that has passed would make the update vanish.
+  // A read of a node can be old. An expiry that has passed would make the update vanish.
   const shown = (view) => view.findLast((one) => rows.knows(key) || !(one.expiresAt <= rows.time));
   const end = shown(view)?.expiresAt;
   const field = path

@@ -27,7 +27,10 @@ export function groupsOf({ shoal, hasUser, requests, save, announce }) {
     if (hasUser && shoal.status.state === 'online') timer = setTimeout(load, ms);
   };
   const show = (groups) => {
-    if (JSON.stringify(groups) !== JSON.stringify(mine.value)) (mine.set(groups), save({ groups }));
+    if (JSON.stringify(groups) !== JSON.stringify(mine.value)) {
+      mine.set(groups);
+      save({ groups });
+    }
   };
   const load = async () => {
     refresh(REFRESH_MS);
@@ -38,6 +41,7 @@ export function groupsOf({ shoal, hasUser, requests, save, announce }) {
       const { groups, unavailable } = await requests.memberships();
       if (number < shown) return;
       shown = number;
+      // Groups that could not be read now stay as they were.
       show([...groups, ...(mine.value ?? []).filter(({ id }) => unavailable.includes(id))]);
       if (unavailable.length > 0) refresh(RETRY_MS);
     } catch (error) {

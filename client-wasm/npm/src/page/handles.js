@@ -26,16 +26,17 @@ export class Handle extends Observable {
     this.key = key;
     this.source = rows;
     const subscribe = this.subscribe;
+    // The collection reports every change. The listener gets only those of this key.
     this.subscribe = (listener) => {
       let seen = this.#reading();
       let fromCache = this.fromCache;
-      const look = () => {
+      const check = () => {
         if (this.#reading() === seen && this.fromCache === fromCache && !rows.isOver) return;
         seen = this.#reading();
         fromCache = this.fromCache;
         this.changed();
       };
-      const stops = [subscribe(listener), rows.subscribe(look)];
+      const stops = [subscribe(listener), rows.subscribe(check)];
       return () => stops.forEach((stop) => stop());
     };
     for (const [name, operate] of Object.entries(type.operations)) {

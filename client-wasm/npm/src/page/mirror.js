@@ -1,8 +1,11 @@
 // This tab's copy of the collections that the page uses.
 //
-// Shape: three layers. Pages have the server's state, encoded; in the leading tab they are the
-// engine's own. Above them are the engine's readings of the keys with open writes, and above those
-// this tab's latest writes.
+// A page reads from this copy without waiting. A *reading* is the state of one key, and comes from
+// three layers:
+// 1. *Pages* of encoded rows have the server's state. In the leading tab they are the engine's own.
+// 2. For each key with writes in the outbox, the engine reports a reading that includes them.
+// 3. This tab's latest writes, which the engine has not reported yet, are previewed on top.
+//
 // Source: docs/decisions/0089.
 
 import { ShoalError, warn } from '../errors.js';
@@ -87,13 +90,13 @@ export class Mirror {
 
 // Returns a reading with writes on top of it. The view is computed only when it is used, because a
 // thousand writes may come before that.
-function previewed(told, writes) {
-  const before = told ?? NOTHING;
+function previewed(reported, writes) {
+  const before = reported ?? NOTHING;
   let view;
   return {
     ...before,
     pending: true,
-    told,
+    reported,
     get view() {
       return (view ??= writes.reduce(preview, before.view));
     },
@@ -134,7 +137,7 @@ class Rows extends Observable {
   // (`values/digits.js`).
   digits = new Map();
   // Whether the leading tab has reported the collection.
-  isTold = false;
+  isReported = false;
   // The range that has arrived once, for any tab. In it, a key without a row does not exist.
   #listed;
   // Whether this tab keeps `range`. Then its writes show before that has arrived.
@@ -167,7 +170,7 @@ class Rows extends Observable {
   // Until the leading tab has reported the collection, there may be a stored copy, which needs no
   // node.
   get #problem() {
-    return this.source.failure || ((this.isTold || this.isOver) && this.source.problem);
+    return this.source.failure || ((this.isReported || this.isOver) && this.source.problem);
   }
 
   get error() {
@@ -249,18 +252,19 @@ class Rows extends Observable {
 
   // Does the same without keeping the reading in memory.
   peek(key) {
-    return this.#readings.get(key) ?? this.#withOwn(key, this.#told(key));
+    return this.#readings.get(key) ?? this.#withOwn(key, this.#reported(key));
   }
 
-  // Returns something whose `view` has at least the fields that a query reads.
-  glance(key, query) {
+  // Returns a *partial* reading, whose `view` has at least the fields that a query reads. That
+  // saves decoding the others.
+  peekFields(key, query) {
     if (this.#pending.has(key) || this.#own.has(key)) return this.get(key);
     const row = this.#row(key);
     return row && this.#project(row, query, this.#rules());
   }
 
-  // Calls `visit` with each key that may match before `bound()`, and with its glance. Yields after
-  // each page. It may miss changes after its start.
+  // Calls `visit` with each key that may match before `bound()`, and with its partial reading.
+  // Yields after each page. It may miss changes after its start.
   *scan(query, visit, bound) {
     const pages = this.#pages;
     const written = this.#written();
@@ -282,7 +286,10 @@ class Rows extends Observable {
   *keys() {
     const written = this.#written();
     for (const page of this.#pages)
-      for (const { key } of rowsOf(page)) (written.delete(key), yield key);
+      for (const { key } of rowsOf(page)) {
+        written.delete(key);
+        yield key;
+      }
     yield* written;
   }
 
@@ -328,6 +335,7 @@ class Rows extends Observable {
   // them.
   change({ isWhole, listed, conflict, pages, pending }) {
     if (isWhole) {
+      // An entry without a value removes its page or key. So all that the report lacks is removed.
       pages = new Map([...this.#pages.map(([start]) => [start]), ...pages]);
       pending = new Map([...[...this.#written()].map((key) => [key]), ...pending]);
       this.#isOutdated = false;
@@ -340,10 +348,11 @@ class Rows extends Observable {
         this.#readings.clear();
         for (const key of this.#own.keys()) this.#touch(key);
       }
-      this.isTold = true;
+      this.isReported = true;
       this.#listed = listed;
     }
-    for (const [key, told] of pending) if (told || !this.#isOutdated) this.#setPending(key, told);
+    for (const [key, reported] of pending)
+      if (reported || !this.#isOutdated) this.#setPending(key, reported);
     this.changed();
   }
 
@@ -356,22 +365,24 @@ class Rows extends Observable {
     const [pages, left, entered] = withPages(this.#pages, changed);
     this.#pages = pages;
     this.#arrived.clear();
-    if (this.isTold || this.#followers.size > 0) {
+    if (this.isReported || this.#followers.size > 0) {
       eachDifference(left, entered, (key, row) => {
         if (this.#arrived.size < CHANGES_MAX) this.#arrived.set(key, row);
         this.#touch(key);
       });
     } else {
+      // No listener needs the single keys yet. This jump makes live queries scan again.
       this.version += CHANGES_MAX + 1;
     }
   }
 
-  #setPending(key, told) {
-    told ? this.#pending.set(key, told) : this.#pending.delete(key);
+  #setPending(key, reported) {
+    if (reported) this.#pending.set(key, reported);
+    else this.#pending.delete(key);
     const own = this.#own.get(key) ?? [];
     // A reading names the last writes that it includes. It also includes all earlier writes of this
     // tab.
-    const writes = told && new Reading(told).writes;
+    const writes = reported && new Reading(reported).writes;
     const last = own.findLastIndex((write) => writes?.includes(write.id));
     for (let at = last; at >= 0 && !this.#included.has(own[at]); at--) this.#included.add(own[at]);
     this.#touch(key);
@@ -380,23 +391,27 @@ class Rows extends Observable {
   #changeOwn(key, change) {
     const before = this.#readings.get(key);
     const own = change(this.#own.get(key) ?? []);
-    own.length > 0 ? this.#own.set(key, own) : this.#own.delete(key);
-    const after = before?.told && this.#withOwn(key, before.told);
+    if (own.length > 0) this.#own.set(key, own);
+    else this.#own.delete(key);
+    const after = before?.reported && this.#withOwn(key, before.reported);
     if (!after || after !== before) this.#touch(key, after);
   }
 
-  #withOwn(key, told) {
+  // Returns a reading with those writes of this tab on top that it does not include yet.
+  #withOwn(key, reported) {
     const own = this.#own.get(key);
     const later = own?.slice(
-      own.findLastIndex((write) => this.#included.has(write) || told?.writes.includes(write.id)) +
-        1,
+      own.findLastIndex(
+        (write) => this.#included.has(write) || reported?.writes.includes(write.id),
+      ) + 1,
     );
-    return later?.length && (told || this.knows(key) || this.keeps(only(key)))
-      ? previewed(told, later)
-      : told;
+    return later?.length && (reported || this.knows(key) || this.keeps(only(key)))
+      ? previewed(reported, later)
+      : reported;
   }
 
-  #told(key) {
+  // Returns the reading of a key as the leading tab has reported it.
+  #reported(key) {
     const pending = this.#pending.get(key);
     const row = pending ? null : this.#row(key);
     if (!pending && !row) return;
@@ -420,19 +435,22 @@ class Rows extends Observable {
   }
 
   #project({ key, bytes, start }, { fields }, rules) {
-    const glance = project(bytes, start, rules, fields);
-    this.#expireAt(key, glance.ends);
-    return glance;
+    const partial = project(bytes, start, rules, fields);
+    this.#expireAt(key, partial.ends);
+    return partial;
   }
 
+  // Notes that a key has changed, and tells the listeners.
   #touch(key, reading) {
-    reading ? this.#readings.set(key, reading) : this.#readings.delete(key);
+    if (reading) this.#readings.set(key, reading);
+    else this.#readings.delete(key);
     this.version++;
     if (this.#changes.push(key) > 2 * CHANGES_MAX) this.#changes.splice(0, CHANGES_MAX);
     for (const onKey of this.#followers) onKey(key);
     this.changed();
   }
 
+  // Plans to read a key again when a value in it expires, because no message announces that.
   #expireAt(key, time) {
     if (time === Infinity || time >= this.#ends.get(key) || this.isOver) return;
     this.#ends.set(key, time);

@@ -34,6 +34,7 @@ export function open(options = {}) {
     token,
     account: given = isText(token) ? { sub: token.slice(-8), ...claims(token) } : undefined,
   } = options;
+  // The account is the issuer and subject of the user. A fixed token names its own.
   const { iss, sub } = isText(given) ? { sub: given } : (given ?? {});
   if (token && given !== null && !sub)
     throw new ShoalError('config', 'give `account`: { iss, sub }, or null without a user');

@@ -11,6 +11,7 @@ export function preview(view, write) {
   const { path, what, form, conflict } = write;
   const needsDocument =
     conflict === 'delete_wins' && (path.length > 0 || (what === 'patch' && !form));
+  // Under `delete_wins`, a change of fields does not create its document.
   return needsDocument && view.length === 0 ? view : applied(view, path, write);
 }
 
@@ -61,6 +62,7 @@ function leadsInsideAtomic(view, [name, ...rest]) {
   return holdsAtomic(field) || leadsInsideAtomic(field, rest);
 }
 
+// The type that each of these operations edits.
 const BASED = {
   add: 'counter',
   reset: 'counter',
@@ -68,12 +70,14 @@ const BASED = {
   setRemove: 'set',
   setClear: 'set',
 };
+// The effect of an operation on a number or an array that was written as JSON.
 const EDITS = {
   add: (sum, by) => number(BigInt(sum) + BigInt(by)),
   setAdd: (array, element) => (array.includes(element) ? array : [...array, encoded(element)]),
   setRemove: (array, element) => array.filter((one) => one !== element),
 };
 
+// The effect of each operation on a view.
 const CHANGES = {
   put: (_, value, { form, text, expiresAt }) => [
     {

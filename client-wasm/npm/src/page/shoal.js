@@ -41,8 +41,8 @@ const OBSTACLES = {
 };
 
 export class Shoal extends Observable {
-  // Set when the store is open. Messages before that are dropped, because a new leading tab gets
-  // them all again.
+  // Set when the store is open. Messages before that are dropped, because they are all sent again
+  // when a leading tab announces itself.
   #tabs;
   #opening;
   #started;
@@ -54,7 +54,7 @@ export class Shoal extends Observable {
     this.#tabs?.say({
       type: 'join',
       collections,
-      writes: this.#isTold ? [] : [...this.#writes.keys()],
+      writes: this.#isReported ? [] : [...this.#writes.keys()],
     }),
   );
   #keyspaces = new Map();
@@ -68,14 +68,14 @@ export class Shoal extends Observable {
   // Number of the writes that were refused after their promise had resolved, and whose caller has
   // not asked for `acked`.
   #unnoticedCount = 0;
-  // Ids of the writes that were open when the leading tab sent its state, until a message may be
-  // missed again.
-  #doubted;
+  // The ids of the writes whose outcome `#failMissed` waits for. A change of the leading tab resets
+  // this, which cancels that check.
+  #unresolved;
   // The last id of a write or request. It starts at a random number, so that tabs use different
   // ids.
   #numbers = Math.floor(Math.random() * 2 ** 52);
   // Whether the leading tab has sent the collections that this tab asked for.
-  #isTold = false;
+  #isReported = false;
   #store;
   #status = {
     state: 'connecting',
@@ -97,8 +97,8 @@ export class Shoal extends Observable {
   #name;
   #own = { written: this.#shared('written'), settled: this.#shared('settled') };
   #options;
-  // The error of all requests while this tab cannot load the store, or a tab leads that would not
-  // understand them.
+  // The error of all requests while this tab cannot load the store, or the leading tab has another
+  // version of the messages.
   #failure;
   // That error, or else the code of what keeps collections from loading.
   #obstacle;
@@ -182,18 +182,18 @@ export class Shoal extends Observable {
       } catch (error) {
         // Writes of this tab go to the inbox, where a tab that can load the store finds them.
         this.#canLead = false;
-        this.#tell({ degraded: error.message });
+        this.#setStatus({ degraded: error.message });
         this.#fail(error);
         return null;
       }
     };
-    this.#tabs = new Tabs(this.#name, store, lead, (message) => this.#heard(message));
+    this.#tabs = new Tabs(this.#name, store, lead, (message) => this.#onMessage(message));
     for (const write of this.#unposted.splice(0)) this.#tabs.write(write);
     if (this.isOver) return this.#tabs.close();
     if (store.isLasting) (this.stash = stashOf(this, this.#name)).repeat();
-    this.#tell({ degraded: degraded(store) });
+    this.#setStatus({ degraded: degraded(store) });
     globalThis.navigator?.storage?.persisted?.().then(
-      (persisted) => this.#tell({ persisted }),
+      (persisted) => this.#setStatus({ persisted }),
       () => {},
     );
     await this.#tabs.start();
@@ -236,7 +236,7 @@ export class Shoal extends Observable {
       Infinity,
       ...new Set([...this.http.urls.filter((url) => urls.includes(url)), ...urls]),
     );
-    this.#tell({ user });
+    this.#setStatus({ user });
   }
 
   // Returns a function that adds `values` to a record beside the store, and returns the record.
@@ -252,7 +252,7 @@ export class Shoal extends Observable {
     };
   }
 
-  #unsave() {
+  #deleteSaved() {
     for (const part of ['saved', 'written', 'settled']) remember(`${this.#name}/${part}`);
   }
 
@@ -273,7 +273,7 @@ export class Shoal extends Observable {
   // browsers ask the person.
   async persist() {
     const persisted = (await globalThis.navigator?.storage?.persist?.()) ?? false;
-    this.#tell({ persisted });
+    this.#setStatus({ persisted });
     return persisted;
   }
 
@@ -333,13 +333,14 @@ export class Shoal extends Observable {
         hold();
       },
       read: async (key, signal) => {
-        await until(() => rows.isTold, signal);
+        await until(() => rows.isReported, signal);
         if (rows.knows(key) && !asksNodes) return reading(key);
         if (!this.#keyspaces.has(keyspace)) await this.#request('lookUp', [keyspace], signal);
         const get = async (level) =>
           new Reading(
             await this.#request('fetch', [keyspace, name, key, levelNumber(level)], signal),
           );
+        // If this region may lack writes of this browser, read again from all regions.
         const near = await get(levelName);
         const fetched =
           (await readAgain(this.#own, keyspace, this.#status.region, () => get('each'))) ?? near;
@@ -360,6 +361,7 @@ export class Shoal extends Observable {
           conflict: this.#keyspaces.get(keyspace)?.conflict,
           ...change,
         };
+        // Numbers that are written back unchanged keep their digits (`values/digits.js`).
         const kept = (text, path) => {
           const read = [reading(write.key), rows.fetched.get(write.key)].map((one) =>
             exactAt(one?.view, path),
@@ -419,7 +421,7 @@ export class Shoal extends Observable {
     if (waiting > 0) throw new ShoalError('pending', `${waiting} writes would be lost`);
     const wiped = this.#tabs.dismiss(() => this.#store.wipe());
     this.#stop();
-    this.#unsave();
+    this.#deleteSaved();
     this.stash?.clear();
     await within(
       LOGOUT_MS,
@@ -431,8 +433,8 @@ export class Shoal extends Observable {
   // Returns the number of writes that would be lost: from the leading tab, or from the store if no
   // tab leads.
   async #waiting() {
-    const isLed = (this.#canLead || this.#isTold) && (await this.#tabs.isLed());
-    if (isLed) await this.until(() => this.#isTold || this.#failure);
+    const isLed = (this.#canLead || this.#isReported) && (await this.#tabs.isLed());
+    if (isLed) await this.until(() => this.#isReported || this.#failure);
     if (isLed && this.#failure) throw this.#failure;
     const posted = await this.#store.waiting(!isLed);
     return isLed ? Math.max(posted, this.#pendingCount()) + this.outbox.rejected.length : posted;
@@ -448,6 +450,7 @@ export class Shoal extends Observable {
     this.#unnoticedCount = Math.min(this.#unnoticedCount, this.outbox.rejected.length);
     try {
       if (writes.size > 0 && !this.#store) await this.#opening;
+      // Without a lasting store, wait for the nodes as long as acknowledgements keep coming.
       for (let count; (count = writes.size) > 0 && !this.#store.isLasting;)
         await within(CLOSE_MS, '', () => this.until(() => writes.size < count));
     } catch {
@@ -470,7 +473,7 @@ export class Shoal extends Observable {
     for (const flush of this.flushers) flush();
     this.#tabs?.close();
     this.#closed.abort();
-    this.#tell({ state: 'closed' });
+    this.#setStatus({ state: 'closed' });
     this.end();
     this.#mirror.end();
     for (const { reject } of this.#requests.values()) reject(closed());
@@ -484,7 +487,7 @@ export class Shoal extends Observable {
   // Closes the client, with a status that says why.
   abandon(status) {
     this.#stop();
-    this.#tell(status);
+    this.#setStatus(status);
   }
 
   [Symbol.asyncDispose ?? Symbol.for('asyncDispose')]() {
@@ -520,6 +523,7 @@ export class Shoal extends Observable {
     }
   };
 
+  // Makes a write: shows it at once, and sends it to the leading tab.
   #write = (write) => {
     write = { ...write, id: ++this.#numbers };
     const written = new Write();
@@ -534,8 +538,9 @@ export class Shoal extends Observable {
       this.#show(write, written);
       if (!this.#tabs?.leads || write.replaces || !this.#keyspaces.has(write.keyspace))
         this.#untaken.add(write.id);
-      this.#tabs ? this.#tabs.write(write) : this.#unposted.push(write);
-      this.#tell();
+      if (this.#tabs) this.#tabs.write(write);
+      else this.#unposted.push(write);
+      this.#setStatus();
       notifyNow();
     }
     return written.promise;
@@ -579,19 +584,20 @@ export class Shoal extends Observable {
       const requestId = ++this.#numbers;
       const message = { type: 'request', requestId, what, about };
       this.#requests.set(requestId, { message, resolve, reject });
-      signal?.addEventListener(
-        'abort',
-        () => (this.#requests.delete(requestId), reject(signal.reason)),
-      );
+      signal?.addEventListener('abort', () => {
+        this.#requests.delete(requestId);
+        reject(signal.reason);
+      });
       this.#tabs?.say(message);
     });
 
-  // Not the sum, because the leading tab counts a write before it has stored it.
+  // Returns the number of writes that wait. It is not the sum of the two counts, because the
+  // leading tab counts a write before it has stored it.
   #pendingCount() {
     return Math.max(this.#pending, this.#untaken.size);
   }
 
-  #tell(status) {
+  #setStatus(status) {
     const before = this.#status;
     const now = {
       ...before,
@@ -624,25 +630,28 @@ export class Shoal extends Observable {
     this.changed();
   }
 
-  #heard(message) {
+  // Handles a message of the leading tab, or of `Tabs` about who leads.
+  #onMessage(message) {
     const { type, tab, id, outcome } = message;
     if (this.isOver) return;
     const isAll = type === 'state' && tab === this.#tabs.tab;
-    if (type === 'led' || type === 'unled') this.#doubted = null;
+    if (type === 'led' || type === 'unled') this.#unresolved = null;
     if (type === 'regrouped' || message.code === 'forbidden') this.#groups.refresh();
     if (type === 'led') {
-      this.#isTold = false;
+      // There is a new leading tab, or messages were lost. Ask for the whole state again.
+      this.#isReported = false;
       if (this.#canLead) this.#failure = undefined;
       this.#noteObstacle(this.#status);
       this.#mirror.unsubscribed();
       this.#mirror.requestAgain();
     } else if (type === 'unled') {
       this.#mirror.unsubscribed();
-      this.#tell({ state: 'connecting', problem: message.problem ?? this.#status.problem });
+      this.#setStatus({ state: 'connecting', problem: message.problem ?? this.#status.problem });
     } else if (type === 'changes' || isAll) {
+      // A report of changes, or the whole state that this tab has asked for.
       if (message.protocol !== TAB_PROTOCOL) return this.#refuseLeader(message.protocol);
       this.#failure = undefined;
-      this.#know(message.keyspaces);
+      this.#noteKeyspaces(message.keyspaces);
       this.#mirror.change(message);
       if (message.outbox) this.#showOutbox(message.outbox, isAll);
       if (message.status.auth === 'ok') {
@@ -650,8 +659,8 @@ export class Shoal extends Observable {
         this.#hasOffered = false;
       }
       this.#pending = message.status.pending;
-      this.#tell(message.status);
-      if (isAll && !this.#isTold) this.#repeatRequests();
+      this.#setStatus(message.status);
+      if (isAll && !this.#isReported) this.#repeatRequests();
     } else if (type === 'pages') {
       if (tab === this.#tabs.tab) this.#mirror.stage(message.pages);
     } else if (type === 'pong') {
@@ -659,7 +668,7 @@ export class Shoal extends Observable {
     } else if (type === 'dismissed') {
       this.#stop();
       // This tab may have saved something since the logout.
-      this.#unsave();
+      this.#deleteSaved();
     } else if (type === 'responded') {
       this.#responded(message);
     } else if (type === 'refused') {
@@ -667,11 +676,12 @@ export class Shoal extends Observable {
         .known(message.keyspace, message.name)
         ?.refuse(new ShoalError(message.code, message.text));
     } else if (type === 'resolved') {
+      // The outcome of a write. `posted` and `parked` mean that it is only in the inbox so far.
       if (outcome === 'failed' && this.#writes.get(id)?.isUnwatched) this.#unnoticedCount++;
       this.#writes.get(id)?.become(outcome, message);
       if (outcome === 'acked' || outcome === 'failed') this.#writes.delete(id);
       if (outcome !== 'posted' && outcome !== 'parked') this.#untaken.delete(id);
-      this.#tell();
+      this.#setStatus();
       if (this.#writes.size === 0) this.changed();
     }
   }
@@ -686,14 +696,14 @@ export class Shoal extends Observable {
       .catch(() => {})
       .then(() => {
         this.#hasOffered = this.#needsToken();
-        this.#tell();
+        this.#setStatus();
       });
   }
 
   // Tells a new leading tab of the requests in flight, and of what the last one may not have
   // stored.
   #repeatRequests() {
-    this.#isTold = true;
+    this.#isReported = true;
     this.changed();
     if (this.#untaken.size > 0) this.#tabs.say({ type: 'inbox' });
     if (this.#writes.size > 0) this.#failMissed().catch(() => {});
@@ -701,9 +711,10 @@ export class Shoal extends Observable {
     for (const [{ rows, hold }] of this.#paths.values()) if (rows.isKept) hold();
   }
 
-  // Fails the writes that have left the store, if no tab remembers how.
+  // Finds the writes whose outcome was lost with an earlier leading tab. When the store has no open
+  // write any more, those that still lack an outcome will never get one, and fail with `unknown`.
   async #failMissed() {
-    const ids = (this.#doubted = [...this.#writes.keys()]);
+    const ids = (this.#unresolved = [...this.#writes.keys()]);
     await this.#tabs.posted();
     await this.#request('settle');
     const missed = {
@@ -712,7 +723,7 @@ export class Shoal extends Observable {
       code: 'unknown',
       message: 'this tab has missed the outcome: see `outbox.rejected`',
     };
-    if (ids === this.#doubted) for (const id of ids) this.#heard({ ...missed, id });
+    if (ids === this.#unresolved) for (const id of ids) this.#onMessage({ ...missed, id });
   }
 
   #refuseLeader(protocol) {
@@ -726,19 +737,19 @@ export class Shoal extends Observable {
     this.#failure = error;
     for (const { reject } of this.#requests.values()) reject(error);
     this.#requests.clear();
-    this.#tell({ problem: error.message });
+    this.#setStatus({ problem: error.message });
   }
 
   #responded({ requestId, code, text, keyspaces }) {
-    this.#know(keyspaces);
+    this.#noteKeyspaces(keyspaces);
     const inFlight = this.#requests.get(requestId);
     if (!inFlight) return;
     // Without a connection, a request waits for the next one, until it is certain that no node can
     // be reached.
-    const isInVain = () => this.#status.state === 'offline';
-    if (code === 'offline' && !isInVain()) {
-      const isSure = this.until(() => this.#status.state === 'online' || isInVain());
-      return void isSure.then(
+    const isOffline = () => this.#status.state === 'offline';
+    if (code === 'offline' && !isOffline()) {
+      const decided = this.until(() => this.#status.state === 'online' || isOffline());
+      return void decided.then(
         () => this.#requests.has(requestId) && this.#tabs.say(inFlight.message),
         () => {},
       );
@@ -752,12 +763,14 @@ export class Shoal extends Observable {
         .then(inFlight.resolve, inFlight.reject);
     }
     const isUnfetched = code === 'offline' && inFlight.message.what !== 'present';
-    code
-      ? inFlight.reject(new ShoalError(isUnfetched ? 'not_available_offline' : code, text))
-      : inFlight.resolve(text);
+    if (code) {
+      inFlight.reject(new ShoalError(isUnfetched ? 'not_available_offline' : code, text));
+    } else {
+      inFlight.resolve(text);
+    }
   }
 
-  #know(keyspaces = []) {
+  #noteKeyspaces(keyspaces = []) {
     for (const keyspace of keyspaces) this.#keyspaces.set(keyspace.name, keyspace);
   }
 }
@@ -796,7 +809,11 @@ class Write {
   // Whether no promise of the caller would show a failure.
   isUnwatched;
   promise = Object.defineProperty(this.#durable.promise, 'acked', {
-    get: () => ((this.isUnwatched = false), this.ignore(), this.#acked.promise),
+    get: () => {
+      this.isUnwatched = false;
+      this.ignore();
+      return this.#acked.promise;
+    },
   });
   // Stops showing the write before the leading tab has reported it.
   hide = () => {};
@@ -822,6 +839,8 @@ class Write {
     }
     this.#durable.resolve();
     this.isUnwatched ??= true;
+    // The caller's promise has resolved, but the write can still fail. A new promise then makes
+    // that an unhandled rejection.
     if (outcome === 'posted') this.#durable = settled();
     if (this.#isIgnored || outcome !== 'posted') this.ignore();
     if (outcome === 'acked') this.#acked.resolve({ atLeastOnce: code === 'at_least_once' });

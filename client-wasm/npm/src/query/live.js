@@ -42,11 +42,11 @@ export async function totalsOf(name, rows, query) {
   const totals = new Totals(query);
   await inSlices(
     rows,
-    rows.scan(query, (key, glance) => {
-      // Which of several types a row shows depends on all its fields, so a glance serves only a
-      // count.
+    rows.scan(query, (key, partial) => {
+      // Which of several types a row shows depends on all its fields, so a partial reading serves
+      // only a count.
       const reading =
-        query.match(name, key, glance) && (query.aggregates[0] ? rows.peek(key) : glance);
+        query.match(name, key, partial) && (query.aggregates[0] ? rows.peek(key) : partial);
       if (reading?.view.length)
         totals.add(query.aggregates[0] ? operandsOfRow(query, reading) : []);
     }),
@@ -105,7 +105,8 @@ export class Live extends Observable {
         // Receiving a page of a first sync has already filled this task.
         const isBulk = !rows.isComplete && rows.version - version > BULK_ROWS;
         version = rows.version;
-        isBulk ? nextTask().then(() => this.changed()) : this.changed();
+        if (isBulk) nextTask().then(() => this.changed());
+        else this.changed();
       };
       const stops = [subscribe(listener), rows.subscribe(pass)];
       return () => stops.forEach((stop) => stop());
@@ -121,6 +122,8 @@ export class Live extends Observable {
     if (this.#version !== this.#rows.version) {
       const keys = this.#rows.changesSince(this.#version);
       this.#version = this.#rows.version;
+      // Apply the changes one by one. If they are too many, check the present matches, and scan
+      // again.
       for (const key of keys ?? [...this.#byKey.keys()]) this.#update(key);
       if (!keys) this.#startScan();
     }
@@ -147,17 +150,19 @@ export class Live extends Observable {
     const before = this.#byKey.get(key);
     if (before) this.#remove(this.#indexOf(before));
     this.#scan?.changed.add(key);
-    this.#offer(key, this.#rows.glance(key, this.#query), true);
+    this.#offer(key, this.#rows.peekFields(key, this.#query), true);
   }
 
-  // `isKnown`: the match may be shown while a scan runs.
-  #offer(key, glance, isKnown) {
-    const match = this.#query.match(this.#name, key, glance);
+  // Adds a row to `#top` if it matches and is good enough. `isKnown`: the match may be shown while
+  // a scan runs.
+  #offer(key, partial, isKnown) {
+    const match = this.#query.match(this.#name, key, partial);
     if (!match || (this.#bound && this.#query.compare(match, this.#bound) >= 0)) return;
     if (this.#limit > LAZY_ROWS_MAX && !this.#rowOf(match)) return;
     match.scan = isKnown ? null : this.#scan;
     this.#top.splice(this.#indexOf(match), 0, match);
     this.#byKey.set(key, match);
+    // The worst match is dropped, and no match from there on is kept.
     if (this.#top.length > this.#capacity) this.#bound = this.#remove(this.#capacity);
     this.#isOutdated = true;
   }
@@ -185,8 +190,8 @@ export class Live extends Observable {
   }
 
   *#steps(scan) {
-    const visit = (key, glance) =>
-      scan.changed.has(key) || this.#byKey.has(key) || this.#offer(key, glance);
+    const visit = (key, partial) =>
+      scan.changed.has(key) || this.#byKey.has(key) || this.#offer(key, partial);
     for (const step of this.#rows.scan(this.#query, visit, () => this.#bound)) {
       yield step;
       if (this.#scan !== scan) return;
@@ -203,9 +208,11 @@ export class Live extends Observable {
       const match = this.#top[at];
       // A later slice may find better matches, and the result must not flicker.
       if (this.#scan && match.scan === this.#scan) continue;
-      this.#rowOf(match) ? shown.push(match) : (hasLeftOut = true);
+      if (this.#rowOf(match)) shown.push(match);
+      else hasLeftOut = true;
     }
     this.#isOutdated = false;
+    // The spare matches are used up, and there are more beyond `#bound`. Scan again.
     if (shown.length <= this.#limit && this.#bound && !this.#scan) {
       // Rows that are left out take up capacity.
       if (hasLeftOut) this.#capacity = Math.max(this.#capacity, 2 * this.#top.length);

@@ -2,7 +2,8 @@
 //
 // Invariant: rows, order, cursors and errors are those of a node. `protocol/tests/queries.json`
 // tests both.
-// Source: `protocol/src/query.rs`, docs/guides/documents.md.
+// A *term* is a value in a form that sorts (`values/terms.js`). Source: `protocol/src/query.rs`,
+// docs/guides/documents.md.
 
 import { ShoalError } from '../errors.js';
 import { isObject, isText, utf8 } from '../values/json.js';
@@ -76,8 +77,9 @@ export class Query {
   #order;
   #keys;
   #after;
-  // A dot if the first page descended. Rows then stand at their greatest term, also on the way
-  // back.
+  // A dot if the first page of the query descended, and otherwise empty. A row with several values
+  // in the order field then sorts by its greatest one, also when later pages go back. The cursor
+  // has this mark.
   #mark;
 
   // Throws `bad_query`, or `bad_request` for a cursor that does not fit the query and its
@@ -152,6 +154,7 @@ export class Query {
     const position = [utf8(collection), bytes];
     const holds = (fields) => this.#holds(fields, key, reading.view, position);
     if (!holds(this.#fields) || (this.#branches.length > 0 && !this.#branches.some(holds))) return;
+    // Leave out the rows that the cursor has passed.
     if (!this.#after || compare(position, this.#after) >= 0 === !this.reverse)
       return { position, key };
   }
@@ -162,7 +165,9 @@ export class Query {
     for (const field of fields.values()) {
       const { path, comparisons, ne, exists } = field;
       const values = field.text === KEY ? [key] : valuesAt(view, path);
+      // `exists: true` fails without a value, and `exists: false` with one.
       if (exists === (values.length === 0)) return;
+      // Find the term that meets all comparisons and sorts first.
       let first;
       for (const value of values.some(Array.isArray) ? values.flat() : values) {
         const term = termOf(value);

@@ -51,10 +51,10 @@ export function pageWrites({ own, onWrite }) {
     let region;
     let result = await send({
       ...request,
-      read: (body, headers) => (
-        (region = headers.get('shoal-region')),
-        request.read(body, headers)
-      ),
+      read: (body, headers) => {
+        region = headers.get('shoal-region');
+        return request.read(body, headers);
+      },
     });
     for (const keyspace of new Set(request.keyspaces))
       await readAgain(

@@ -165,10 +165,16 @@ export class Tabs {
       const options = { mode: 'shared', signal: this.#end.signal };
       const lock = range
         ? globalThis.navigator.locks
-            .request(name + JSON.stringify(range), options, () => (taken(), freed))
+            .request(name + JSON.stringify(range), options, () => {
+              taken();
+              return freed;
+            })
             .catch(taken)
         : taken();
-      this.#held.set(name, () => (free(), lock));
+      this.#held.set(name, () => {
+        free();
+        return lock;
+      });
     });
     await freeLast?.();
   }

@@ -1,10 +1,15 @@
 // Reads, writes and batches of keys. A write counts once by its number in a session, or by an
 // idempotency key.
 //
-// Shape: a *write* has `at`, `method`, `parameters`, `headers` and `body`. A session has the number
-// of its last write to each key; `null` if that write may be in flight, so that the key needs
-// another session. It also knows the keys that were `crowded` at that write.
-// Source: docs/reference/http.md. Invariant: a session's number is never used for two operations.
+// This client cannot make deltas as the Rust client does. Instead it numbers its writes to each key
+// within a session, and the node recognizes a repeated number. A key that records too many sessions
+// is *crowded*, and takes further writes without theirs.
+//
+// A *write* has `at`, `method`, `parameters`, `headers` and `body`. A session has the number of its
+// last write to each key; `null` if that write may be in flight, so that the key needs another
+// session. It also knows the keys that were `crowded` at that write.
+// Source: docs/reference/http.md. Invariant: a session's number is never used for two operations,
+// because the second would be taken for a repetition.
 
 import { ShoalError } from '../errors.js';
 import { UnknownOutcome } from '../http/call.js';
@@ -60,8 +65,9 @@ export class Keys {
     return this.#request(at, request, call);
   }
 
-  // A weak or sloppy write reads one replica as soon as a node reports that it lacks a quorum, or
-  // after half of its time.
+  // Reads a key for a write. A write with a lowered `w` or a sloppy quorum must not fail for its
+  // read, so it reads one replica as soon as a node reports that it lacks a quorum, or after half
+  // of its time.
   async readBeforeWrite(at, { call, settings }, { w, level }) {
     const usual = settings.w === 'majority' ? Math.floor(settings.n / 2) + 1 : settings.w;
     const isRelaxed =
@@ -133,8 +139,8 @@ export class Keys {
     });
   }
 
-  // Returns a result or an error for each item. Each area gets a request of its own, because other
-  // nodes may serve it.
+  // Returns a result or an error for each item. Each area (the regions that store a keyspace) gets
+  // a request of its own, because other nodes may serve it.
   async batch(items, parameters, call) {
     const areas = new Map();
     for (const name of new Set(items.map(({ at }) => keyspaceOf(at))))
@@ -224,6 +230,7 @@ export class Keys {
       }
       return written;
     } catch (error) {
+      // The next number of this key is not known any more, so its next write needs a new session.
       if (error instanceof UnknownOutcome || endsSession(error)) session.numbers.set(at, null);
       throw error;
     }
@@ -260,7 +267,8 @@ export class Keys {
   }
 
   async #sendNumbered(write, call, more) {
-    // A write that was hedged must never be made without its session, not even by `repeat`.
+    // Once a write was sent to two nodes, either attempt may be stored. It must then never be made
+    // without its session, not even by `repeat`, because it could count twice.
     let { parameters } = write;
     const onHedge = () => (parameters = { ...parameters, fallback: false });
 
@@ -286,6 +294,7 @@ export class Keys {
     return this.#request(at, request, call);
   }
 
+  // Keeps a key at the node that took its write, if only few replicas have that.
   // The routes of a page have no affinity, because they stay at one node anyway.
   #stayIfWeak(at, { acks, weak, fallbacks }, node) {
     const { settings, routes } = this.#transport;

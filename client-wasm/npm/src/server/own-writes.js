@@ -1,8 +1,10 @@
 // The latest writes of a client, which it must still read after a move to another region.
 //
-// Shape: by address, a write has its `context`, the time `until` which it counts, and the `regions`
-// that are known to have it. A region that may lack a *forgotten* write is read at the level
-// `each`.
+// A write is acknowledged in one region, and reaches the others later. So a get names the context
+// of the client's last write to its key, and the node waits until it has that. By address, a write
+// has its `context`, the time `until` which it counts, and the `regions` that are known to have it.
+// Old writes are *forgotten*. A region that may lack one of those is read at the level `each`,
+// which asks all regions.
 // A cluster without regions leaves this empty. Source: docs/design/regions.md#clients.
 
 import { errorOf, keyspaceOf } from '../http/transport.js';
@@ -10,8 +12,8 @@ import { KEEP_MS, isTooHigh, readAtEach, staleError } from '../replica/own-write
 import { stringify } from '../values/json.js';
 
 const KEYS_MAX = 10_000;
-// Keys that one request carries to another region.
-const CARRIED_KEYS_MAX = 250;
+// Keys in one batch of the reads that bring writes to another region.
+const REPAIRED_KEYS_MAX = 250;
 
 export class OwnWrites {
   #writes = new Map();
@@ -20,8 +22,8 @@ export class OwnWrites {
   // The newest forgotten write for each `keyspace` and set of `regions`.
   #forgotten = new Map();
 
-  // Remembers an acknowledgement, and forgets a context that is lost. No read asks the fallbacks of
-  // a sloppy write.
+  // Remembers an acknowledgement, and forgets a context that is lost. A write that fallback nodes
+  // hold is left out, because no read asks those.
   note(at, { code, fallbacks, context }, region) {
     const isWrite = region && fallbacks === 0 && context;
     if (isWrite && this.#writes.get(at)?.regions.has(region) === false)
@@ -61,22 +63,22 @@ export class OwnWrites {
       if (write.until > now) break;
       this.#evict(write);
     }
-    const doubted = () =>
+    const missing = () =>
       [...this.#forgotten].filter(
         ([, { keyspace, regions }]) => request.keyspaces.includes(keyspace) && !regions.has(region),
       );
-    if (doubted().length === 0 || request.parameters?.level === 'each') {
-      if (request.prefixes) await this.#carry(request.prefixes, region, send);
+    if (missing().length === 0 || request.parameters?.level === 'each') {
+      if (request.prefixes) await this.#repair(request.prefixes, region, send);
       return send(request);
     }
 
     try {
       const result = await readAtEach(request, send);
-      for (const [id, { until }] of doubted()) if (until <= now) this.#forgotten.delete(id);
+      for (const [id, { until }] of missing()) if (until <= now) this.#forgotten.delete(id);
       return result;
     } catch (error) {
       if (!isTooHigh(error)) throw error;
-      for (const [id] of doubted()) this.#forgotten.delete(id);
+      for (const [id] of missing()) this.#forgotten.delete(id);
       for (const { at, regions } of this.#writes.values())
         if (request.keyspaces.includes(keyspaceOf(at))) regions.add(region);
       throw staleError();
@@ -95,14 +97,14 @@ export class OwnWrites {
   }
 
   // Brings the writes whose addresses have one of these prefixes to a region, by reading their keys
-  // there with `send`. Those that cannot be fetched fail one query, or the last writes to a lost
-  // region would stop all.
-  async #carry(prefixes, region, send) {
+  // there with `send`. If one cannot be fetched, the query fails with `stale`, but only once.
+  // Otherwise the last writes to a lost region would stop all queries.
+  async #repair(prefixes, region, send) {
     const missing = this.#missingIn(region, prefixes);
     const stale = [];
     while (missing.length > 0) {
       const countBefore = missing.length;
-      const sent = missing.splice(0, CARRIED_KEYS_MAX);
+      const sent = missing.splice(0, REPAIRED_KEYS_MAX);
       const body = stringify(sent.map(({ at, context }) => ({ at, get: true, context })));
       const read = (results) =>
         sent.map((write, index) => [write, results[index].code && errorOf(results[index])]);

@@ -293,12 +293,12 @@ export class Queries extends Groups {
 
   // Repeats the deletes that a node has told to wait, until none has succeeded for the timeout.
   async #deleteAll(items, { w, level, ...options }) {
-    for (let patience = this.#transport.begin(options); items.length > 0;) {
+    for (let retryTime = this.#transport.begin(options); items.length > 0;) {
       const results = await this.#keys.batch(items, { w, level }, this.#transport.begin(options));
       const errors = results.filter((result) => result instanceof ShoalError);
-      if (errors.length < items.length) patience = this.#transport.begin(options);
+      if (errors.length < items.length) retryTime = this.#transport.begin(options);
       for (const error of errors)
-        if (error.problem?.retry_after_ms === undefined || patience.leftMs <= 0) throw error;
+        if (error.problem?.retry_after_ms === undefined || retryTime.leftMs <= 0) throw error;
 
       items = items.filter((_, index) => results[index] instanceof ShoalError);
       // The node names the time for one item, and the next request has many.

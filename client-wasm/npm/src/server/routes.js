@@ -1,8 +1,8 @@
 // The routes of a server: which node gets an attempt.
 //
 // Shape: `Regions` names the nodes that are best by their region. Among those, a key with a weak
-// write and a watch stay at their node, and other requests with data take turns. Requests without
-// data go to one node, so that a client sees its own changes of keyspaces and indexes.
+// write and a watch stay at their node, and other requests with data go round robin. Requests
+// without data go to one node, so that a client sees its own changes of keyspaces and indexes.
 // Source: docs/design/requests.md#retries; docs/decisions/0143.
 
 import { Call } from '../http/call.js';
@@ -47,7 +47,8 @@ export class ServerRoutes {
     if (!isUrgent && this.#regions.mustLearn) await this.#regions.learn(keyspaces, call);
     return {
       count: this.urls.length,
-      // An attempt that is `sent` alone takes a place of its own in the rotation.
+      // `sent` is the request as this attempt sends it. If it cannot join a batch, it takes a place
+      // of its own in the rotation.
       choose: (failed, sent = request) => this.#choose(sent, failed),
       chooseProbe: (failed, options) => this.#chooseProbe(request, failed, options),
       chooseSecond: (first) => this.#chooseSecond(request, first),

@@ -1,10 +1,12 @@
 // The transport of a server. It adds hedging and batching to the retries that pages have, too.
 //
-// Shape: a call is a series of *attempts*. `attempt` sends one to a node of the routes, and perhaps
-// to a second one. `deliver` puts each into a batch or a request, and tells `Health` how it went.
-// Requests can have further members: `mayHedge` and the callback `onHedge`, a `kind` for their
-// latency, an `item` for a batch, the `addresses` of their keys, and a node to `stayAt`.
-// Invariant: a numbered write that was hedged is never made without its session.
+// Shape: a call is a series of *attempts*. `attempt` sends one to a node of the routes, and if that
+// is late also to a second one (a *hedge*). `deliver` puts each into a batch or a request, and
+// tells `Health` how it went. Requests can have further members: `mayHedge` and the callback
+// `onHedge`, a `kind` for their latency, an `item` for a batch, the `addresses` of their keys, and
+// a node to `stayAt`.
+// Invariant: a numbered write that was hedged is never made without its session, because it could
+// then count twice (`keys.js` explains both).
 // Source: docs/design/requests.md#retries; docs/decisions/0142 and 0143.
 
 import { ShoalError } from '../errors.js';
@@ -37,7 +39,8 @@ export class ServerTransport extends Transport {
   async attempt(request, state, call) {
     const { route, failed } = state;
     const avoided = [...state.skipped, ...failed];
-    // With one URL, a write can fall back at once, because it is never hedged.
+    // With one URL there is no hedge, so the node may at once make the write without its session if
+    // the key is crowded.
     const mayHedge = request.mayHedge && route.count > 1 && !state.isCrowded;
 
     // In a batch, another write could forbid the fallback that a crowded key needs. And large
@@ -60,7 +63,7 @@ export class ServerTransport extends Transport {
   }
 
   async deliver(delivery, call) {
-    if (delivery.request.isUnjudged) return super.deliver(delivery, call);
+    if (delivery.request.isUnmeasured) return super.deliver(delivery, call);
 
     const { health } = this.routes;
     const sample = health.begin(delivery.node, kindOf(delivery.request));

@@ -55,7 +55,7 @@ async function* follow(transport, request, position, begin) {
   const { routes } = transport;
   const route = await routes.locate(request, begin());
   const failed = [];
-  let patience;
+  let retryTime;
   for (;;) {
     const node = route.choose(failed);
     const stream = new Stream(position);
@@ -79,15 +79,16 @@ async function* follow(transport, request, position, begin) {
     if (request.stayAt) continue;
 
     error ??= new ShoalError('offline', 'the stream has ended');
-    if (failed.push(node) === 1) patience = begin();
+    if (failed.push(node) === 1) retryTime = begin();
+    // The limit on watches is one of each node.
     const mayFitElsewhere = error.code === 'limit' && failed.length < route.count;
     if (
       !(mayFitElsewhere || mayGoOn(error, failed, route)) ||
-      (failed.length > route.count && patience.leftMs <= 0)
+      (failed.length > route.count && retryTime.leftMs <= 0)
     )
       throw error;
     routes.failed(node, error, request);
-    await sleep(pauseAfter(error, failed, route), patience.signal);
+    await sleep(pauseAfter(error, failed, route), retryTime.signal);
   }
 }
 

@@ -24,6 +24,7 @@ import { exactValues, order } from './terms.js';
 const LWW = 1;
 const DELETE_WINS = 2;
 const VERSION_WITH_FLOOR = 3;
+// The hidden field by which a put says that its document exists.
 const MARKER = '\0';
 const CONTENT_TYPES = ['application/json', 'application/octet-stream', 'application/msgpack'];
 const NIL = 0xc0;
@@ -68,7 +69,8 @@ export function bodyOffset(input, offset) {
   return at;
 }
 
-// `date` is that of the latest write that shows. Edits before the `cutoff` have expired.
+// Returns the state that the readers of one body share. `date` is the timestamp of the latest write
+// that shows. Edits (additions to a number or an array) before the `cutoff` have expired.
 const placeOf = (isDated, isTop = false, isMarker = false) => ({
   isDated,
   isTop,
@@ -78,6 +80,7 @@ const placeOf = (isDated, isTop = false, isMarker = false) => ({
   entries: null,
 });
 
+// Reads the content of an object or a field, which has one part for each type.
 function body(place, fields) {
   const count = next();
   const dates = count > 1 && {};
@@ -98,6 +101,7 @@ function body(place, fields) {
     }
     view.push(one);
   }
+  // The usual case is one type. Several are combined where one edits another, and sorted by time.
   if (!dates) return view;
 
   for (const date of Object.values(dates)) note(place, date);
@@ -168,6 +172,7 @@ const VALUES = {
       const addedReset = integer();
       const subtractedReset = integer();
       if (place.cutoff ? integer() >> 16n < place.cutoff : skip(1)) continue;
+      // Each writer has its totals, and the parts of them that a reset has taken away.
       if (added > addedReset) sum = (sum ?? 0n) + added - addedReset;
       if (subtracted > subtractedReset) sum = (sum ?? 0n) - subtracted + subtractedReset;
     }
@@ -205,9 +210,11 @@ const VALUES = {
         shows = marker = value[0];
         continue;
       }
-      name === '__proto__'
-        ? Object.defineProperty(live, name, { value, enumerable: true })
-        : (live[name] = value);
+      if (name === '__proto__') {
+        Object.defineProperty(live, name, { value, enumerable: true });
+      } else {
+        live[name] = value;
+      }
       shows ||= !isTop || conflict !== DELETE_WINS;
     }
     if (shows) return live;
@@ -228,7 +235,8 @@ function entry(needsDate) {
   return { date, type, expiry, start: span(), end: at, json: undefined };
 }
 
-// An emptied value has that time as its bytes.
+// Returns when a value has expired. Nodes free the content of such a value, and store that time in
+// its place.
 const expiredAt = ({ type, expiry, start, end }) =>
   expiry ||
   (type === '~' && end - start === 8
@@ -265,12 +273,21 @@ const jsonOf = ({ json, start, end }) => json ?? textOf(bytes, start, end);
 function valuesOf(entries) {
   let isLong;
   const values = entries.map((one) =>
-    valueOf(one, (text) => ((isLong ||= LONG_NUMBER.test(text)), parse(text))),
+    valueOf(one, (text) => {
+      isLong ||= LONG_NUMBER.test(text);
+      return parse(text);
+    }),
   );
   if (isLong)
     exactValues.set(
       values,
-      entries.map((one) => valueOf(one, (text) => (JSON.parse(text), parseExact(text)))),
+      entries.map((one) =>
+        valueOf(one, (text) => {
+          // This throws for invalid JSON, which `parseExact` might accept.
+          JSON.parse(text);
+          return parseExact(text);
+        }),
+      ),
     );
   return values;
 }
@@ -357,6 +374,7 @@ function span() {
 
 const text = () => textOf(bytes, span(), at);
 
+// Passes over MessagePack values. A map or an array adds its members to the count.
 function skip(count) {
   for (; count > 0; count--) {
     const tag = bytes[at];
@@ -364,6 +382,7 @@ function skip(count) {
     else if (tag < 0x90 || tag === 0xde || tag === 0xdf) count += 2 * next();
     else if (tag < 0xa0 || tag === 0xdc || tag === 0xdd) count += next();
     else if (tag === 0xcf) at += 9;
-    else isString(tag) || isBinary(tag) ? span() : next();
+    else if (isString(tag) || isBinary(tag)) span();
+    else next();
   }
 }

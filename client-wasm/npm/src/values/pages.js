@@ -81,7 +81,10 @@ export function withPages(pages, changed) {
       }
       left.push(...all.splice(at, 1));
     }
-    if (bytes) (all.splice(at, 0, page), entered.push(page));
+    if (bytes) {
+      all.splice(at, 0, page);
+      entered.push(page);
+    }
   }
   return [all, left, entered];
 }

@@ -31,6 +31,8 @@ export function decimalOf(number) {
   return digits ? [sign, digits[0], +power + whole.length - digits.index] : ['', '', 0];
 }
 
+// Returns the exponent and then the digits, so that numbers sort by their bytes. The bytes of a
+// negative one are inverted.
 function numberTerm(number) {
   const [sign, digits, exponent] = decimalOf(number);
   if (!digits) return '\x03\x80\0\0';

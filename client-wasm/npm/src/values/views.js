@@ -10,7 +10,8 @@ const rows = new WeakMap();
 export class Reading {
   #decode;
   #view;
-  told = this;
+  // The reading without the writes that this tab shows on top (`page/mirror.js`).
+  reported = this;
 
   // Takes the parts of `Engine::shown`, of which the first three suffice. `onEnd` gets the time at
   // which the view expires.
@@ -130,7 +131,10 @@ export function argument(about, bytes) {
   }
 }
 
-const typed = (bytes, type) => (contentTypes.set(bytes, type), bytes);
+const typed = (bytes, type) => {
+  contentTypes.set(bytes, type);
+  return bytes;
+};
 
 export const unhex = (text) =>
   Uint8Array.from(text.match(/../g) ?? [], (pair) => parseInt(pair, 16));

@@ -1,7 +1,8 @@
 // The keys whose calls stay at one node. After a weak or sloppy write, other nodes may not yet find
 // the value, or the number of the write in its session.
 
-// Guess: by then the primaries have the write, unless one of them is still away.
+// Guess: by then the key's replicas have the write, unless one of them is still down. With less, a
+// read can miss it. With more, the key goes longer without balancing and hedges.
 const KEEP_MS = 60_000;
 const KEYS_MAX = 10_000;
 

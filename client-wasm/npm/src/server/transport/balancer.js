@@ -1,7 +1,8 @@
 // Chooses among nodes that are equally good by their region: round robin over those whose circuit
 // breaker is closed.
 //
-// Shape: the calls that can share a batch all get the same node until their turn ends.
+// Shape: the calls that can share a batch all get the same node until the end of the current *turn*
+// of the event loop.
 // Invariant: if all breakers are open, all nodes count, so a request always gets one.
 // Source: docs/decisions/0143.
 

@@ -1,4 +1,4 @@
-// Batching: the attempts that wait at the end of a turn leave as one request.
+// Batching: the attempts that wait at the end of a *turn* of the event loop leave as one request.
 //
 // Shape: a request can join a batch if it has an `item`, the members that name its key there. The
 // node sends one line for each item as soon as that is ready. This lies below the retries, so each
@@ -98,9 +98,9 @@ class Batch {
 
   async send() {
     const deliveries = [...this.#waiting.keys()];
-    if (deliveries.length <= 1) return this.#dissolve();
+    if (deliveries.length <= 1) return this.#sendSeparately();
 
-    // The node gets the time of the most patient call. The others stop waiting by themselves.
+    // The node gets the longest time of all calls. The others stop waiting by themselves.
     const ms = Math.max(...deliveries.map((delivery) => delivery.ms));
     const url = this.#transport.urlFor(deliveries[0].node, requestOf(deliveries), ms);
     this.#call = new CancellableCall(ms);
@@ -128,13 +128,13 @@ class Batch {
     for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
       for (const line of lines.push(chunk.value)) {
         const result = parseWithDigits(line);
-        this.#answer(deliveries[result.index], result, url, response);
+        this.#complete(deliveries[result.index], result, url, response);
       }
     }
     if (this.#waiting.size > 0) throw new Error('the response has ended before its last result');
   }
 
-  #answer(delivery, result, url, response) {
+  #complete(delivery, result, url, response) {
     const waiting = this.#waiting.get(delivery);
     if (!waiting) return;
     this.#waiting.delete(delivery);
@@ -154,13 +154,13 @@ class Batch {
     // The cause may be the batch itself, such as its size at a proxy. Alone, each call gets the
     // response that it would have got anyway.
     const isClientError = response.status >= 400 && response.status < 500;
-    if (isClientError && response.status !== 429) return this.#dissolve();
+    if (isClientError && response.status !== 429) return this.#sendSeparately();
 
     readResponse(url, response, text, { read() {} });
     throw foreign(url, response);
   }
 
-  #dissolve() {
+  #sendSeparately() {
     for (const [delivery, { resolve }] of this.#waiting) {
       delivery.isSent = false;
       resolve(ALONE);

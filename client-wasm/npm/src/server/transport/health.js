@@ -1,7 +1,8 @@
 // Judges the nodes by their attempts, and opens the circuit breakers of the bad ones.
 //
-// Shape: a breaker opens if its node gives no response, refuses what another one serves, loses
-// hedges in silence, or is much slower than another node of its region several times in a row.
+// Shape: a breaker opens if its node gives no response, refuses what another one serves, is
+// overtaken by hedges without responding in between, or is much slower than another node of its
+// region several times in a row.
 // Invariant: a node is slow only in comparison with others, so an overload of all is no fault.
 // Units: milliseconds of `performance.now()`. Source: docs/decisions/0143.
 

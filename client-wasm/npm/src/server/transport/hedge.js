@@ -57,7 +57,8 @@ export class Hedging {
   #hedge(attempts, plan) {
     if (attempts.areOver) return;
 
-    // Calls leave a bad node for free. Otherwise most of a batch would wait for its timeout.
+    // A hedge from a node whose breaker is open needs no budget. Otherwise most of a batch would
+    // wait for its timeout.
     const isFree = this.#health.breakerOf(plan.node).isOpen;
     const second = plan.secondNode();
     if (second && (isFree || this.#budget.withdraw())) {

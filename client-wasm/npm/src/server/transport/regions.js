@@ -4,7 +4,8 @@
 // failed a request which another one then served is *left*: it comes last until it has been healthy
 // for a minute.
 // Source: docs/design/regions.md#clients.
-// Invariant: the data of a confined keyspace goes only to nodes that have named one of its regions.
+// Invariant: a *confined* keyspace must keep its data in its regions, so its data goes only to
+// nodes that have named one of its regions.
 
 import { ShoalError } from '../../errors.js';
 import { cheapest, countOf } from '../../http/transport.js';
@@ -104,6 +105,8 @@ export class Regions {
     const all = keyspaces.map((name) => this.#transport.settings.get(name) ?? {});
     const usable = this.#usable(all);
     const failedRegions = failed.map(this.regionOf);
+    // The costs, most important first: failures of the node, failures of its region, whether the
+    // region lacks the keyspace, whether it was left, and its rank.
     const first = cheapest(usable, (node) => {
       const region = this.regionOf(node);
       const rounds = Math.floor(countOf(region, failedRegions) / FAILURES_MAX);

@@ -13,8 +13,9 @@ export const isNode =
 
 export const builtin = (name) => host.getBuiltinModule(name);
 
-// Calls a function at the end of this turn, without a timer. In Node.js, that is after all I/O that
-// is ready, so the calls that several requests of a web server make fall into one turn.
+// Calls a function at the end of this turn of the event loop, without a timer. In Node.js, that is
+// after all I/O that is ready, so the calls that several requests of a web server make fall into
+// one turn.
 export const atEndOfTurn = isNode
   ? builtin('timers').setImmediate
   : (callback) => queueMicrotask(callback);
