@@ -1,4 +1,9 @@
-"""The Python client of Shoal. `Client` blocks, and `AsyncClient` has the same methods for asyncio."""
+"""The Python client of Shoal. `Client` blocks, and `AsyncClient` has the same methods for asyncio.
+
+Each method is written once, as a generator of steps (`_calls`, `_methods`), which `_client` and
+`_async_client` perform. `_cluster` decides what goes to which node, and `_http` has the
+connections.
+"""
 
 from ._aggregates import Aggregates
 from ._async_client import AsyncClient

@@ -156,6 +156,8 @@ class AsyncClient(Methods):
             lease._is_left = True
             left.set()
 
+        # The *keeper* task acquires, renews and releases the lock. Its sleeps end when the holder
+        # leaves.
         async def perform(step: Step, held: list[Ticket]) -> Any:
             while True:
                 try:
@@ -165,8 +167,8 @@ class AsyncClient(Methods):
                         else self._perform(step, held)
                     )
                 except asyncio.CancelledError:
-                    # `asyncio.run` cancels all tasks at its end, and waits for them. The keeper
-                    # must outlive the holder's task.
+                    # `asyncio.run` cancels all tasks at its end, and waits for them. This task
+                    # renews the lease, and must go on until the holder's task has ended.
                     if task:
                         task.add_done_callback(leave)
                     if isinstance(step, Sleep):

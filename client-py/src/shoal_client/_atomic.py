@@ -36,7 +36,7 @@ def atomic(value: T) -> Atomic[T]:
 
 
 def without_idle_marks(value: Any) -> Any:
-    """Removes the marks around a value, except one around a dict."""
+    """Removes the marks that have no effect: all but one around a dict."""
     while isinstance(value, Atomic) and not isinstance(value.value, dict):
         value = value.value
     return value

@@ -1,5 +1,5 @@
-"""Sends a batch: one request for each area of its keyspaces, because other nodes may serve each.
-This module does no I/O.
+"""Sends a batch: one request for each *area* (the regions that store a keyspace), because other
+nodes may serve each. This module does no I/O.
 """
 
 from __future__ import annotations

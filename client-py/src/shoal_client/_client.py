@@ -151,6 +151,8 @@ class Client(Methods):
         # A signal can leave a `threading.Event` locked, but not these queues.
         acquired, left, released = (SimpleQueue[None]() for _ in range(3))
 
+        # The *keeper* thread acquires, renews and releases the lock. Its sleeps end when the holder
+        # leaves.
         def perform(step: Step, held: list[Ticket]) -> Any:
             with suppress(Empty):
                 return (

@@ -1,8 +1,10 @@
 """Decides when the next run of a transaction's function may begin. This module does no I/O.
 
-Shape: a loop collects the keys on which it has lost. Before the next run it waits for its *local
-turn* on them, among the loops of its client. If it has lost at a node, it then also waits for a
-*turn at a node*, among the loops of all clients.
+Optimistic transactions on one busy key mostly abort each other, so those that have had a conflict
+take *turns*. A turn *lapses* after `TURN_SECONDS`. A transaction's loop collects the keys on which
+it has *lost*: another writer came first. Before the next run it waits for its *local turn* on them,
+among the loops of its client. If it has lost at a node, it then also waits for a *turn at a node*,
+among the loops of all clients.
 Units: seconds on the monotonic clock. Source: docs/design/transactions.md.
 """
 
@@ -157,7 +159,8 @@ class NodeTurn:
 
 
 def most_confined(cluster: Cluster, paths: list[str], deadline: float) -> Call[str]:
-    """Returns a keyspace whose regions may get the data of all these keys."""
+    """Returns the keyspace whose nodes get a request for these keys. A *confined* keyspace must
+    keep its data in its regions, so this is one whose regions all confined keyspaces allow."""
     keyspaces = [path.split("/")[0] for path in paths]
     areas: dict[str, set[str]] = {}
     for name in dict.fromkeys(keyspaces):

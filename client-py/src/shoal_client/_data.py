@@ -69,7 +69,7 @@ class Address:
 
 @dataclass(frozen=True)
 class Operation:
-    """A change of one key. A removal takes away what its replica holds, or with `after` only what a
+    """A change of one key. A removal deletes what its replica holds, or with `after` only what a
     read has seen.
     """
 
@@ -94,7 +94,7 @@ class Operation:
 
     @staticmethod
     def counter_reset() -> Operation:
-        """Takes away all additions that the replica has, or with `after` those that were read."""
+        """Undoes all additions that the replica has, or with `after` those that were read."""
         return Operation({"counter_reset": True})
 
     @staticmethod
@@ -147,7 +147,8 @@ class Operation:
         )
 
     def _members(self) -> Json:
-        """Returns what is sent. Of a large map, that has only the lifetimes of the written fields."""
+        """Returns what is sent. Of a large map, that has only the lifetimes of the written
+        fields."""
         members = with_atomic_paths(self.document)
         lifetime, names = self.document.get("lifetime", {}), self.document.get("path")
         if "fields" not in lifetime:
@@ -292,7 +293,7 @@ class Written:
     fallbacks: int
     #: Whether fewer acks were awaited than the keyspace requires.
     weak: bool
-    #: Whether the key was crowded.
+    #: Whether the key was crowded: it has too many writers to recognize a repeated write.
     #: If the client had to send the write several times, it may then have counted each time.
     at_least_once: bool
     #: The new version, in a consistent keyspace. There, `acks` is the size of a majority.
@@ -379,7 +380,8 @@ def check_integer(name: str, value: object) -> None:
 
 
 def check_addresses(addresses: object) -> None:
-    """Raises `bad_request` for one address in the place of a list, whose letters would be read."""
+    """Raises `bad_request` for one address in the place of a list, whose characters would be read
+    as addresses."""
     if isinstance(addresses, (str, bytes, Address)) or not isinstance(addresses, Iterable):
         raise ShoalError("bad_request", f"expected a list of addresses, found {addresses!r}")
 

@@ -1,8 +1,9 @@
 """Files, stored as chunks in ordinary keys.
 
-Source: docs/formats/files.md. Invariants: a manifest is written after its chunks, and deleted
-before them. Each request can be repeated. The *stem* begins all keys of a file. Its id is the stem
-and a digest.
+A file has one key for each chunk, and one for its *manifest*, which lists their hashes. Source:
+docs/formats/files.md. Invariants: a manifest is written after its chunks, and deleted before them,
+so a reader that finds it finds a whole file. Each request can be repeated. The *stem* begins all
+keys of a file. Its id is the stem and a digest.
 """
 
 from __future__ import annotations
@@ -33,8 +34,8 @@ CHUNK_BYTES = 256 * 1024
 FILE_BYTES_MAX = 4096 * CHUNK_BYTES
 BINARY = "application/octet-stream"
 KEY = re.compile("(?P<stem>[^~]*[0-9a-f]{32})(~(?P<upload>[0-9a-f]{20})~[0-9a-f]{4})?")
-#: The ages in days at which an upload may be committed, and at which a sweep spares it. The gaps
-#: keep the two apart.
+#: The ages in days at which an upload may be committed, and at which a sweep spares it. The second
+#: range is much wider, so a sweep never deletes chunks that are about to be committed.
 COMMIT_DAYS, SPARED_DAYS = (-0.5, 3), (-1, 7)
 #: A node reads the values also for a listing of keys, so a long page would read the chunks that a
 #: walk wants to skip.
@@ -95,6 +96,8 @@ class FileMethods:
                 yield from keys.create(f"{stem}~{upload}~{len(hashes):04x}", chunk)
                 hashes.append(sha256(chunk).hexdigest())
 
+            # A sweep or a delete may have removed chunks, and may yet remove those of an old
+            # upload.
             stored = yield from keys.chunk_keys(f"{stem}~{upload}~")
             if len(stored) < len(hashes) or not _is_aged(
                 upload, (yield from keys.now_ms()), COMMIT_DAYS
@@ -176,6 +179,7 @@ class FileMethods:
         def visit(run: Run) -> Call[None]:
             nonlocal count
             old = {upload for upload in run.uploads if not _is_aged(upload, now_ms, SPARED_DAYS)}
+            # The usual file has the chunks of one upload, and needs no read.
             if not old or run.has_manifest and len(run.uploads) == 1:
                 return
             # A manifest that this client cannot read may be of a later format.
@@ -280,7 +284,8 @@ class FileKeys:
                 "PUT", key, {"quorum": "strict"}, body=body, headers={"Content-Type": content_type}
             )
         except ShoalError as error:
-            # The right `create` refuses the repetition of a put whose response was lost.
+            # A user with only the right `create` may not overwrite a key. So the repetition of a
+            # put whose response was lost is forbidden, although the key has the wanted content.
             if error.code != "forbidden" or (yield from self.read(key)) != value:
                 raise
 
@@ -364,6 +369,7 @@ class FileKeys:
                     run = Run(key["stem"], not key["upload"])
                 if key["upload"]:
                     run.uploads.add(key["upload"])
+            # Skip the other chunks of this upload: `~` sorts after all hex digits.
             if pages.has_more and keys and (last := keys[-1]) and last["upload"]:
                 pages = self._listing({**options, "from": f"{last['stem']}~{last['upload']}~~"})
         if run:

@@ -96,7 +96,7 @@ class Groups:
     @generator
     def users(self, *, search: str | None = None, email: str | None = None) -> Pages[Json]:
         """Yields the `user`, `issuer`, `subject`, `name` and `email` of users who have logged in.
-        Nobody has verified `name`.
+        The `name` is not verified.
         """
         return _Listing(
             self._cluster, Request("GET", "users", {"search": search, "email": email}), "users"
@@ -150,6 +150,8 @@ class Groups:
         except ShoalError as error:
             if error.code != "idempotency_key_refused":
                 raise
+        # The key's timestamp was not accepted, so nothing was applied. The node now chooses the
+        # key.
         return (yield from self._cluster.request(request, deadline, read))
 
 

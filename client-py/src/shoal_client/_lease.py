@@ -42,7 +42,7 @@ WAIT_SECONDS_MAX = 1.0
 class Lease:
     """A lock that this client has acquired.
 
-    A process can stand still between a check of `is_held` and its next write. So pass `fence` with
+    A process can be paused between a check of `is_held` and its next write. So pass `fence` with
     everything that the lock protects.
     """
 
@@ -68,7 +68,7 @@ class Lease:
         #: Why the lock was not acquired, or was lost.
         self._error: Exception | None = None
         #: Why the latest renewal has not succeeded yet.
-        self._obstacle = ""
+        self._renewal_problem = ""
         #: Taken by the first thread that finds the lease lost.
         self._loss = threading.Lock()
 
@@ -136,12 +136,14 @@ class Lease:
                 continue
             since = self._since
             attempts = enumerate(itertools.cycle(self._nodes_in_order()))
-            self._obstacle = "no node has responded"
+            self._renewal_problem = "no node has responded"
             while self.is_held and self._since == since:
                 yield Start(self._renew(since, attempts))
                 yield Sleep(max(0, min(self._seconds * HEDGE_PART, self._seconds_until(HELD_PART))))
         if not self._is_left or self._seconds_until(HELD_PART) <= 0:
-            self._lose(self._obstacle or "this process was paused or too busy to renew it in time")
+            self._lose(
+                self._renewal_problem or "this process was paused or too busy to renew it in time"
+            )
 
     def _nodes_in_order(self) -> list[Node]:
         """Returns all nodes, beginning with the one that the balancer would choose."""
@@ -174,11 +176,11 @@ class Lease:
                 return
             if not isinstance(result, Failure):
                 self._since = max(self._since, requested_at)
-                self._obstacle = ""
+                self._renewal_problem = ""
             elif result.error.code == "not_held":
                 self._lose(result.error.detail)
             elif self._since == since:
-                self._obstacle = str(result.error)
+                self._renewal_problem = str(result.error)
                 pause = backoff(number + 1, len(self._cluster.balancer.nodes))
                 yield Sleep(max(pause, result.pause_seconds))
 

@@ -2,7 +2,7 @@
 
 Shape: each key has a queue. A ticket enters the queues of all its keys at once, and has its turn
 when it is first in all of them. So all queues agree on the order, and there is no deadlock. There
-is no timer: whoever waits for a key or claims it removes a holder whose turn has lapsed.
+is no timer: a transaction that waits for a key or claims it removes a holder whose turn has lapsed.
 Invariants: no guarantee rests on a turn, because commits check versions. No empty queue is kept.
 Units: seconds on the monotonic clock. Source: docs/design/transactions.md.
 """
@@ -15,8 +15,8 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Collection
 
-#: A turn lapses after this time, so that a slow or nested function blocks nobody for long. Nodes
-#: use the same time.
+#: A turn lapses after this time, so that a slow or nested function does not block the others for
+#: long. Nodes use the same time.
 TURN_SECONDS = 1.0
 
 

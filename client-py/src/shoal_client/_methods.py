@@ -172,6 +172,8 @@ class Methods(Queries, Groups):
         after = yield from self._checked_after(address, after, deadline)
         conflict = yield from self._conflict_at(address, deadline)
         seen = Entry([])
+        # With siblings, a put replaces only what its context has seen, so the key is read first. A
+        # consistent keyspace, which has no `conflict`, takes `after` as a condition instead.
         if conflict is not None:
             seen = after or (
                 (yield from self._read_before_write(address, deadline, w, level))
@@ -213,8 +215,8 @@ class Methods(Queries, Groups):
         deadline = yield from self._wait_for_key(address)
         conflict = yield from self._conflict_at(address, deadline)
         is_consistent = conflict is None
-        # Without siblings, the write replaces values that a weak read has missed. So the caller
-        # must ask for it.
+        # A *weak* read asks only one replica, if no quorum responds. Without siblings, the write
+        # would replace values that such a read has missed. So the caller must ask for it, with `w`.
         may_be_weak = conflict == "siblings" or not is_consistent and w is not None
         while True:
             seen = yield from (
@@ -650,8 +652,9 @@ class Methods(Queries, Groups):
     def _read_before_write(
         self, address: Address | str, deadline: float, w: int | None, level: Level | None = None
     ) -> Call[Entry]:
-        """A weak or sloppy write reads one replica as soon as a node reports that it lacks a
-        quorum, or after half of its time.
+        """Reads a key for a write. A write with a lowered `w` or a sloppy quorum must not fail for
+        its read, so it reads one replica as soon as a node reports that it lacks a quorum, or after
+        half of its time.
         """
         settings = yield from self._cluster.settings_of(Address.path_of(address), deadline)
         usual = settings["n"] // 2 + 1 if settings["w"] == "majority" else settings["w"]

@@ -32,8 +32,8 @@ FAILURES_MAX = 2
 #: Reads name the latest write to this many keys, for this long.
 WRITTEN_KEYS_MAX = 10_000
 WRITTEN_SECONDS = 600
-#: Keys that one request carries to another region.
-CARRIED_KEYS_MAX = 250
+#: Keys in one batch of the reads that bring writes to another region.
+REPAIRED_KEYS_MAX = 250
 
 
 class OwnWrite(NamedTuple):
@@ -108,6 +108,8 @@ class Regions:
                 code, f"none of the client's URLs leads to a node in {' or '.join(allowed)}"
             )
 
+        # Most important first: failures of the node, failures of its region, whether the region
+        # lacks the keyspace, whether it was left, and its rank.
         def cost(node: Node) -> tuple[float, ...]:
             region = self.of(node)
             rounds = sum(self.of(other) == region for other in failed) // FAILURES_MAX
@@ -134,8 +136,8 @@ class Regions:
             self.left_until.pop(self.of(node), None)
 
     def note(self, address: str, response: Json, is_write: bool, region: str = "") -> None:
-        """Remembers the context of a write in a region, and forgets one that is lost. No read asks
-        the fallbacks of a sloppy write.
+        """Remembers the context of a write in a region, and forgets one that is lost. A write that
+        fallback nodes hold is left out, because no read asks those.
         """
         if response.get("code") in ("context_lost", "context_invalid", "context_mismatch"):
             with self.lock:
@@ -160,7 +162,7 @@ class Regions:
         key = address.split("/")[0], frozenset(own.regions)
         self.forgotten[key] = max(own.until, self.forgotten.get(key, own.until))
 
-    def doubted_in(self, region: str) -> set[str]:
+    def incomplete_in(self, region: str) -> set[str]:
         """Returns the keyspaces with forgotten writes that a region may lack."""
         with self.lock:
             while self.written and next(iter(self.written.values())).until <= time.monotonic():
@@ -168,7 +170,8 @@ class Regions:
             return {name for name, regions in self.forgotten if region not in regions}
 
     def confirm(self, keyspaces: set[str]) -> None:
-        """Notes that all regions have responded, so old writes have crossed."""
+        """Notes that all regions have responded. They are reachable, so forgotten writes older than
+        `WRITTEN_SECONDS` count as delivered."""
         with self.lock:
             self.forgotten = {
                 key: until
@@ -176,7 +179,7 @@ class Regions:
                 if key[0] not in keyspaces or time.monotonic() < until
             }
 
-    def waive(self, keyspaces: set[str], region: str) -> None:
+    def accept_missing(self, keyspaces: set[str], region: str) -> None:
         """Lets reads go on with what a region has, because the application gets `stale`."""
         with self.lock:
             self.forgotten = {

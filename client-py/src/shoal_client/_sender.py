@@ -1,4 +1,5 @@
-"""Sends the attempts of one event loop. Those of one turn that can share a request do.
+"""Sends the attempts of one event loop. Those of one *turn* (iteration) of the loop share a request
+if they can.
 
 Shape: the first attempt of a group creates a task. The loop runs that task after all others that
 are ready, and so the group leaves at the end of the turn, without a timer.
@@ -59,7 +60,8 @@ class Sender:
         self.tasks.discard(task)
         if not task.cancelled():
             return
-        # `asyncio.run` cancels all tasks at its end, but the keeper of a lock goes on.
+        # `asyncio.run` cancels all tasks at its end, but the task that renews a lock goes on, and
+        # needs an outcome.
         self._close(group, key)
         for attempt in group:
             detail = "the request was cancelled"

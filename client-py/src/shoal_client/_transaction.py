@@ -219,7 +219,8 @@ class Run:
             return action
         _, read = self._reads[path]
         if "add" in action:
-            # An addition takes no condition.
+            # The write must be conditional on the version that was read. An addition cannot have
+            # such a condition, so its result is computed here and put.
             action = {
                 "at": action["at"],
                 "put": _sum(read, action, index),
@@ -316,6 +317,7 @@ def _run_until_committed(
             try:
                 return (yield from run._call(function))
             except Exception:
+                # After a conflict the function runs again, whichever error it has made of that.
                 if not run._has_lost:
                     raise
 
@@ -332,12 +334,14 @@ def perform(
     callers_key: str | None = None,
     turn: NodeTurn | None = None,
 ) -> Call[list[Json]]:
-    """Sends actions until there is a verdict, and returns the results in the form of the JSON API."""
+    """Sends actions until there is a verdict, and returns the results in the form of the JSON
+    API."""
     actions, deadline = list(actions), cluster.deadline()
     if not (encoded := [_encode(action) for action in actions]):
         return []
     keyspace = yield from most_confined(cluster, [action["at"] for action in encoded], deadline)
-    # Commits that wait for this turn at a node may have filled the usual pool.
+    # A transaction that has its turn (`_contention`) uses a pool of its own. Commits that wait
+    # behind it may have filled the usual one, which would be a deadlock.
     request = Request(
         "POST", "transaction", first_address=keyspace, pool="holders" if turn else "requests"
     )

@@ -102,6 +102,7 @@ class Watch:
         failures_count = len(self.failed)
 
         failure = self.reported or self._failure_of(exchange)
+        # The limit on watches is one of each node.
         may_fit_elsewhere = failure.error.code == "limit" and failures_count < nodes_count
         if not (may_fit_elsewhere or may_go_on(failure.error, failures_count, nodes_count)):
             raise failure.error

@@ -80,7 +80,8 @@ class Attempt:
 
     @property
     def expires_at(self) -> float:
-        # The results of other items say nothing about this one.
+        # In a batch, moving bytes may be the results of other items, so they do not extend this
+        # one.
         if self.exchange is None or self.is_batched:
             return self.began + self.seconds
         silent_until = self.exchange.active_at + self.seconds

@@ -21,7 +21,8 @@ from .node import Node
 #: this long.
 SLOW_FACTOR = 4
 SLOW_SECONDS_MIN = 0.03
-#: Calls stay at the node of a weak or sloppy write for this long, for this many keys.
+#: Few replicas have a weak or sloppy write at first, so calls on its key stay at its node: for this
+#: long, and for this many keys.
 STICKY_SECONDS = 60
 STICKY_KEYS_MAX = 10_000
 
@@ -43,10 +44,13 @@ class Balancer:
         may_probe: bool = False,
     ) -> Node:
         """Returns the node for a keyspace with these settings, after attempts at `failed`. The
-        caller lets it take its turn. `preferred` is left only if it fails, not if it is slow.
+        caller advances the round robin with `Node.take_turn`. `preferred` is left only if it fails,
+        not if it is slow.
         """
         now = time.monotonic()
 
+        # Nodes that have not failed this request come first. Then: the preferred node, one that is
+        # due for a probe, the healthy ones, and those with an open breaker.
         def order(node: Node) -> tuple[int, int, float]:
             breaker = node.breaker
             if node is preferred and not breaker.has_failed:

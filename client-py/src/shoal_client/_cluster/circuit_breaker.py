@@ -18,7 +18,7 @@ SLOW_ROUND_TRIPS_MAX = 3
 
 
 class CircuitBreaker:
-    """Keeps requests away from a node that has failed, or is much slower than the others."""
+    """Lets requests avoid a node that has failed, or is much slower than the others."""
 
     def __init__(self) -> None:
         self.is_open = False

@@ -143,7 +143,8 @@ class Cluster:
     ) -> Attempt:
         attempt = Attempt(request, node, seconds, deadline)
         attempt.is_batched = self.joins_batches and batch.can_join(request)
-        # A node's turn lasts until its batch leaves, so that further calls choose it, too.
+        # For a batch, the round robin advances only when the batch leaves, so that further calls
+        # choose the same node and can join it.
         if not attempt.is_batched:
             node.take_turn()
         return attempt
@@ -222,6 +223,8 @@ class Cluster:
 
         if request.path.startswith("query/") and not document["complete"]:
             return Failure(ShoalError("limit", "a row is too large to be read"))
+        # A batch of which this region could serve nothing counts as failed, so another region gets
+        # it.
         may_move = request.path == "batch" and self.regions.are_named
         if may_move and all(result.get("code") in UNSERVED for result in document):
             return Failure(error_of(document[0]))
@@ -264,7 +267,8 @@ def _node_seconds(attempt: Attempt) -> float:
     """Returns how long the node may take."""
     if not attempt.request.may_wait:
         return attempt.seconds * NODE_PART
-    # The client may leave earlier. But a node's `conflict` is final, so it must not come early.
+    # The node gets the whole time of the call, although this attempt may end earlier. At its
+    # deadline the node responds with `conflict`, which is final, and so must not come early.
     left = attempt.deadline - attempt.began
     return max(left * NODE_PART, left - RESPONSE_SECONDS)
 

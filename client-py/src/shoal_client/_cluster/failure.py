@@ -28,7 +28,8 @@ UNSERVED = {"unavailable", "wrong_region"}
 NODE_SPECIFIC = {"untrusted", "wrong_region"}
 #: The refusals that say that a key is not as it was read.
 CHANGED = {"changed", "exists", "absent"}
-#: The refusals of a consistent keyspace. They hold for all attempts of a write.
+#: The refusals of a consistent keyspace. Nodes store them under the idempotency key, so they hold
+#: for all attempts of a write.
 UNMET = {
     *CHANGED,
     "too_little",

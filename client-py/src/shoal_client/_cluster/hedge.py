@@ -2,7 +2,7 @@
 
 Source: Dean and Barroso, "The Tail at Scale"; docs/decisions/0143.
 Invariants: at most two attempts of a request are in flight. A write is not reported as refused
-while its other attempt is in flight.
+while its other attempt is in flight, because that one may be stored.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ class Race(Generic[T]):
             self._hedge_at = late.waiting_since + delay
             return
 
-        # All calls must get away from a node that was found bad. That moves load and adds none.
+        # A hedge from a node whose breaker is open needs no budget. It moves load and adds none.
         is_free = late.node.breaker.is_open and not node.breaker.is_open
         if not is_free and not self._cluster.hedge_budget.take(now):
             # The hedges of other calls may open the breaker at any moment.

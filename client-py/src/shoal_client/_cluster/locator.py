@@ -67,7 +67,9 @@ class Locator:
             self._regions.measured[node] = response.headers["shoal-region"], round_trip
 
     def probe_overdue(self) -> Call[None]:
-        """Probes the nodes with open breakers, for an application that makes no calls that can."""
+        """Probes the nodes with open breakers by `/readyz`. Usually a request that can be hedged is
+        the probe, but the application may make none.
+        """
         now = time.monotonic()
         for node in self._balancer.nodes:
             if node.breaker.is_probe_due(now - PROBE_WAIT_SECONDS):

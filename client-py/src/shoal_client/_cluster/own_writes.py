@@ -1,6 +1,10 @@
 """Lets reads see this client's writes after a move to another region.
 
-Source: docs/design/regions.md#clients.
+A write is acknowledged in one region, and reaches the others later. So `Regions` keeps the contexts
+of recent writes. A get names that of its key, and the node waits until it has the write. A scan
+cannot, so the written keys are first read in its region, which repairs them there. Older writes are
+*forgotten*. A region that may lack one of those is read at the level `each`, which asks all
+regions. Source: docs/design/regions.md#clients.
 """
 
 from __future__ import annotations
@@ -13,7 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from .._calls import Call
 from .._data import Json, decode_json, encode_json
 from .._errors import ShoalError
-from .._regions import CARRIED_KEYS_MAX
+from .._regions import REPAIRED_KEYS_MAX
 from .failure import Failure, error_of, is_retryable
 from .node import Node
 from .request import Request
@@ -28,7 +32,7 @@ TOO_HIGH = {"unavailable", "needs_index", "bad_query"}
 STALE = "this region may lack some writes of this client; repeat the call to read without them"
 
 
-def doubted(cluster: Cluster, request: Request, node: Node) -> set[str]:
+def incomplete_keyspaces(cluster: Cluster, request: Request, node: Node) -> set[str]:
     """Returns the keyspaces of a read that have forgotten writes which the region of a node may
     lack.
     """
@@ -37,7 +41,7 @@ def doubted(cluster: Cluster, request: Request, node: Node) -> set[str]:
     if request.parameters.get("level") == "each":
         return set()
 
-    keyspaces = cluster.regions.doubted_in(cluster.regions.serving(node))
+    keyspaces = cluster.regions.incomplete_in(cluster.regions.serving(node))
     if keyspaces and request.path == "batch":
         addresses = [item["at"] for item in decode_json(request.body)]
     else:
@@ -53,8 +57,8 @@ def read_at_each(
     deadline: float,
     read: Callable[[Any], T],
 ) -> Call[T | Failure]:
-    """Sends a read of `doubted` keyspaces to all regions. If that is impossible, it fails with
-    `stale` once.
+    """Sends a read of the keyspaces in `incomplete_keyspaces` to all regions. If that is
+    impossible, it fails with `stale` once.
     """
 
     def read_all(document: Any) -> T | Failure:
@@ -64,24 +68,24 @@ def read_at_each(
                     return Failure(error_of(result))
         return read(document)
 
-    keyspaces = doubted(cluster, request, node)
+    keyspaces = incomplete_keyspaces(cluster, request, node)
     raised = replace(request, parameters={**request.parameters, "level": "each"})
     result: T | Failure = yield from cluster.attempt(raised, node, seconds, read_all, deadline)
     if not isinstance(result, Failure):
         cluster.regions.confirm(keyspaces)
     elif result.error.code in TOO_HIGH:
-        cluster.regions.waive(keyspaces, cluster.regions.serving(node))
+        cluster.regions.accept_missing(keyspaces, cluster.regions.serving(node))
         return Failure(ShoalError("stale", STALE))
     return result
 
 
-def carry(
+def repair_in_region(
     cluster: Cluster, scan: Request, node: Node, seconds: float, deadline: float
 ) -> Call[Failure | None]:
     """Brings the client's writes to the region of a scan or a query, by reading their keys there.
 
-    Those that cannot be fetched fail it once, or the last writes to a lost region would stop all
-    queries.
+    If one cannot be fetched, the scan fails with `stale`, but only once. Otherwise the last writes
+    to a lost region would stop all queries.
     """
     region = cluster.regions.serving(node)
     missing = cluster.regions.missing_in(region, scan.address, bool(scan.parameters.get("below")))
@@ -93,8 +97,8 @@ def carry(
             return Failure(ShoalError("timeout", detail))
 
         count_before = len(missing)
-        sent = missing[:CARRIED_KEYS_MAX]
-        missing = missing[CARRIED_KEYS_MAX:]
+        sent = missing[:REPAIRED_KEYS_MAX]
+        missing = missing[REPAIRED_KEYS_MAX:]
         body = encode_json([{"at": at, "get": True, "context": own.context} for at, own in sent])
         batch = Request(
             "POST",

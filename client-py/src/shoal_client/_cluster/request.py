@@ -41,8 +41,8 @@ class Request:
     needs_new_connection: bool = False
     #: Whether it may share a batch with the requests of other calls.
     may_share: bool = True
-    #: Its attempts in flight count towards the limit of this name. Requests that wait for a turn
-    #: must leave room for those of its holder.
+    #: Its attempts in flight count towards the limit of this name. Transactions that wait for their
+    #: turn on a key must leave room for the requests of the one that has it.
     pool: Literal["requests", "turns", "holders"] = "requests"
 
     @property

@@ -1,8 +1,9 @@
 """Sends a request to one node after the other, until there is a verdict or its time is up.
 
 Source: docs/design/requests.md#retries.
-Invariants: a write that may be stored is never reported as refused. A write without a number is not
-repeated once it may be stored. A hedged write that may be stored keeps its session.
+Invariants: a write that may be stored is never reported as refused, because the application would
+then make it again. A write without a number is not repeated once it may be stored, and a hedged one
+that may be stored keeps its session. Either could otherwise count twice.
 """
 
 from __future__ import annotations
@@ -93,6 +94,7 @@ class Retries(Generic[T]):
             self._suspects.append(node)
         if failure.may_have_happened and self.request.repeat != "reads":
             self.may_be_stored = True
+        # No node has responded, so the connection may be dead.
         if not error.problem:
             self.request = self.request.again()
         if error.code == "timeout":
@@ -120,7 +122,8 @@ class Retries(Generic[T]):
         if seconds <= 0:
             return None
 
-        # A second node might not see the write for whose sake a key stays at its node.
+        # After a weak or sloppy write, a key stays at its node. It is not hedged, because a second
+        # node might not see that write.
         address = request.address
         sticky = cluster.balancer.sticky_node(request.sticky_name)
         may_hedge = request.may_hedge and sticky is None
@@ -133,7 +136,7 @@ class Retries(Generic[T]):
 
         region = cluster.regions.serving(node)
         result: tuple[Node, T] | Failure
-        if may_hedge and not own_writes.doubted(cluster, request, node):
+        if may_hedge and not own_writes.incomplete_keyspaces(cluster, request, node):
             first = cluster.begin_attempt(request, node, seconds, self.deadline)
             result = yield from Race(self, first, self._read).run()
         else:
@@ -151,7 +154,7 @@ class Retries(Generic[T]):
         """Makes an attempt that is not hedged, after the requests that must precede it."""
         cluster = self.cluster
         request = self.request
-        if own_writes.doubted(cluster, request, node):
+        if own_writes.incomplete_keyspaces(cluster, request, node):
             reading = own_writes.read_at_each(
                 cluster, request, node, seconds, self.deadline, self._read
             )
@@ -163,8 +166,8 @@ class Retries(Generic[T]):
             # There will be no further attempt, so this one gets all the time that is left.
             seconds = self._seconds_left()
         elif request.path.startswith("query/") or request.address.endswith("/"):
-            carrying = own_writes.carry(cluster, request, node, seconds, self.deadline)
-            if failure := (yield from carrying):
+            repairing = own_writes.repair_in_region(cluster, request, node, seconds, self.deadline)
+            if failure := (yield from repairing):
                 return failure
             seconds = min(seconds, self._seconds_left())
         return (yield from cluster.attempt(request, node, seconds, self._read, self.deadline))

@@ -1,7 +1,11 @@
 """Makes writes count once: by their numbers in a session, or by idempotency keys.
 
+The client numbers its writes to each key within a session, and the node recognizes a repeated
+number. A key that records too many sessions is *crowded*, and takes further writes without theirs.
+Consistent keyspaces use an idempotency key instead: the name of a *slot*, and a timestamp.
 Source: docs/reference/http.md.
-Invariant: a session's number is never used for two operations.
+Invariant: a session's number is never used for two operations, because the second would be taken
+for a repetition.
 """
 
 from __future__ import annotations
@@ -127,6 +131,8 @@ class Writer:
             except ShoalError as error:
                 if error.code != "idempotency_key_refused":
                     raise
+                # The timestamp was not accepted, so nothing was applied. The node names a key that
+                # fits.
                 idempotency_key = error.problem["idempotency_key"]
 
     def _write_in_session(self, request: Request, deadline: float) -> Call[Written]:

@@ -1,7 +1,8 @@
 """The sequence slots of a client's commits.
 
-Shape: a node keeps one record for each slot. A commit takes the lowest free slot, so the records
-grow with the commits that are open at once, and not with their total.
+An idempotency key, by which nodes recognize a repeated commit, is a slot's name and a timestamp
+(the *stamp*). A node keeps the outcome of the latest commit of each slot. A commit takes the lowest
+free slot, so the records grow with the commits that are open at once, and not with their total.
 Invariant: a slot has one open commit, and its stamps increase.
 Source: docs/design/conditional-writes.md#idempotency-keys.
 """
