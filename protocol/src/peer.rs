@@ -666,7 +666,7 @@ pub struct EarlierProcess {
 }
 
 /// How far the store of a process is synced. A later process of the node that has less runs on an
-/// outdated copy (docs/decisions/0016-leases-are-confirmed-by-witnesses.md).
+/// outdated copy (docs/design/membership.md#the-directory-check).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncedStore {
     /// Boot nonce of the process.

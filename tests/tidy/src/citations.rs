@@ -2,7 +2,7 @@
 //!
 //! Shape: in Markdown, a citation is a link. In all other files it is a path from the root, such as
 //! `docs/design/layouts.md#placement`; in Rust only comments are searched. A decision can be cited
-//! by its number alone, as in `docs/decisions/0016`. The pages in docs/design also name the tests
+//! by its number alone, as in `docs/decisions/0014`. The pages in docs/design also name the tests
 //! of their rules. Source for the names of sections: the anchors that GitHub makes from headings.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,7 +5,7 @@
 //! asks the connected one whether it still runs. If that one responds, the claim is refused. The
 //! refused process continues as a new incarnation, and repeats its claim until it is alone.
 //! Source: docs/design/membership.md#two-processes-of-one-node. If no member can reach the older
-//! process, the clash is not detected (docs/decisions/0016).
+//! process, the clash is not detected (docs/design/membership.md#what-the-check-misses).
 //! Invariants: only a process with a confirmed directory can stop another one; a process that does
 //! not respond within a second counts as ended.
 

@@ -1,11 +1,12 @@
 //! Disks that are wiped, restored to an older state, or copied for a second process of the same
 //! node.
 //!
-//! docs/decisions/0016 lists the cases that nodes cannot detect: a copy, while no node can ask the
-//! original process; and an older disk, while all nodes that know its later state are unreachable.
-//! When a history reaches such a case, the world ends the stale process and counts the case.
-//! Otherwise such histories would only show known losses. If a node could have detected the stale
-//! disk and did not, the history continues, and the checkers find what clients miss.
+//! docs/design/membership.md#what-the-check-misses lists the cases that nodes cannot detect: a
+//! copy, while no node can ask the original process; and an older disk, while all nodes that know
+//! its later state are unreachable. When a history reaches such a case, the world ends the stale
+//! process and counts the case. Otherwise such histories would only show known losses. If a node
+//! could have detected the stale disk and did not, the history continues, and the checkers find
+//! what clients miss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
