@@ -32,8 +32,8 @@
 //!   no node knows yet which nodes hold a key.
 //!
 //! Source: Dynamo §5, where a node consists of request coordination, membership and failure
-//! detection, and a local store. Dynamo runs these as stages with queues between them. Here they
-//! are parts of one state machine.
+//! detection, and a local store. Dynamo coordinates requests in stages with queues between them.
+//! Here all three are parts of one state machine.
 
 mod clients;
 mod cluster;

@@ -2,8 +2,8 @@
 //!
 //! A key is hashed to one of 256 *partitions*. Each partition has a *preference list*, which orders
 //! the nodes. The first N are its *primaries*, also called its owners or holders: they store its
-//! keys. The others are its *fallbacks*, which keep writes as hints while a primary is down. With
-//! five nodes and N = 3, the lists could begin like this:
+//! keys. The others are its *fallbacks*, which stand in for primaries that are down, if a sloppy
+//! write needs them for its quorum. With five nodes and N = 3, the lists could begin like this:
 //!
 //! ```text
 //! partition   primaries    fallbacks

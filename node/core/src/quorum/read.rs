@@ -19,8 +19,8 @@
 //!   |          |------ Apply ------------------->|      |   repair: n2 gets what it lacks
 //! ```
 //!
-//! A *digest* is a hash of an object. Equal objects have equal bytes, so replicas that agree send
-//! no object over the network, and the coordinator merges nothing.
+//! A *digest* is a hash of an object. Equal objects have equal bytes. So if the coordinator has a
+//! copy, replicas that agree with it send no object, and the coordinator merges nothing.
 //!
 //! ```text
 //!               R replies, no chance of              no request is open

@@ -1,14 +1,14 @@
 //! Hinted handoff: delivers to a node the writes that it missed while it was unreachable.
 //!
-//! A key lives on n1, n2 and n3, and n3 is down. In a sloppy write, the coordinator sends n3's copy
-//! to a fallback, n4, marked "this is for n3". Such a copy is a *hint*, and n3 is its *target*. n4
-//! stores the hint on disk, apart from its own rows, and acknowledges it. When n3 is back, n4 sends
-//! it the hint, waits until n3 has synced it, and deletes it. This module is n4's part of that
-//! story.
+//! A key lives on n1, n2 and n3, and n2 and n3 are down. To get two acks for a sloppy write, the
+//! coordinator sends n3's copy to a fallback, n4, marked "this is for n3". Such a copy is a *hint*,
+//! and n3 is its *target*. n4 stores the hint on disk, apart from its own rows, and acknowledges
+//! it. When n3 is back, n4 sends it the hint, waits until n3 has synced it, and deletes it. This
+//! module is n4's part of that story.
 //!
 //! # A job
 //!
-//! A *job* delivers what one target has missed of one partition, a page of rows at a time. Each
+//! A *job* delivers to one target what it has missed, a page of one partition at a time. Each
 //! target has at most one job. The functions of `Handoff` below follow a job from top to bottom.
 //!
 //! ```text

@@ -199,7 +199,7 @@ impl<'a> Assignment<'a> {
                 )
                 | (Vertex::Zone(..), Vertex::Zone(..)) => {
                     unreachable!(
-                        "`steps` leads from nodes and partitions to zones, and from zones back"
+                        "edges lead from nodes and partitions to zones, and from zones back"
                     )
                 }
             }

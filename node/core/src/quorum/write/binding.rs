@@ -5,7 +5,8 @@
 //! other client a replica must do it, because the delta depends on the stored object. This is
 //! closer to Dynamo (§4.4), where a node of the preference list chooses the version.
 //!
-//! - The coordinator's own replica *mints* the operation: it binds and applies it in one step.
+//! - The coordinator's own replica *mints* the operation: it binds and applies it in one step. If
+//!   a slow replica may still be binding the operation, the own replica only binds it, too.
 //! - A replica on another node only binds it, and stores nothing. If that node is slow or fails,
 //!   the next one can be asked without the risk that the operation counts twice. The first delta
 //!   that comes back becomes the write. All primaries then get it, including the one that has bound
