@@ -298,13 +298,15 @@ impl Error {
 
     /// Returns how long to wait after `overloaded`, or after `quota_exceeded` for a rate or for
     /// connections. The client has already retried as far as its deadline and its budget allow.
+    /// Returns `None` if the error names no such time.
     #[must_use]
     pub fn retry_after(&self) -> Option<std::time::Duration> {
         let Self::Request(error) = self else { return None };
         error.retry_after_ms().map(|ms| std::time::Duration::from_millis(ms.into()))
     }
 
-    /// Returns the bound operation of an unknown outcome.
+    /// Returns the bound operation of an unknown outcome; `None` if it was sent without a session,
+    /// and for other errors.
     #[must_use]
     pub fn operation(&self) -> Option<&BoundOperation> {
         let Self::Unknown { operation, .. } = self else { return None };

@@ -93,8 +93,8 @@ pub struct ListChanges {
 pub struct ChangedKeys {
     /// Collections and keys, also of deleted rows. Later pages can name them again.
     pub keys: Vec<(Bytes, Bytes)>,
-    /// Where the next page begins, for each replica whose feed has no gap. Empty if these replicas
-    /// are no read quorum: the changes are then unknown.
+    /// Where the next page begins, for each replica whose change feed has no gap (lost entries).
+    /// Empty if these replicas are no read quorum: the changes are then unknown.
     pub next: Vec<FeedPosition>,
     /// Whether each of these feeds was read to its end.
     pub finished: bool,

@@ -228,9 +228,9 @@ pub enum RequestError {
         /// The node's name.
         name: String,
     },
-    /// The key has no capacity for another session, or for another gap of this one. Nothing
-    /// changed. Send the operation again without a session. Only a `Write` with `can_fall_back`
-    /// gets this response.
+    /// The key has no capacity for another session, or for another gap of this one in its context
+    /// (earlier writes that have not arrived). Nothing changed. Send the operation again without a
+    /// session. Only a `Write` with `can_fall_back` gets this response.
     #[error(
         "too many sessions have written this key; retry without a session (that retry is not deduplicated)"
     )]

@@ -320,7 +320,8 @@ impl Object {
 
     /// Returns whether the encoding would be far larger than the object in memory. Encoding cuts
     /// the seen dots out of each pending removal, so the size can be the number of removals times
-    /// the number of gaps. Deltas that were merged without their row can have many of both.
+    /// the number of gaps in the context. Deltas that were merged without their row can have many
+    /// of both.
     #[must_use]
     pub fn has_oversized_encoding(&self) -> bool {
         !self.gone.settles_within(&self.context, ENCODED_SPLITS_MAX)

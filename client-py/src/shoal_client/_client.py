@@ -110,6 +110,8 @@ class Client(Methods):
         there; the last changes may come again. The watch leaves a node that stops, hangs or is cut
         off. It raises the reason if no node has served it for `timeout` seconds, `keyspace_gone` if
         the keyspace is dropped, and `limit` if no node has capacity for another watch.
+
+        `position=None` begins a new watch.
         """
         watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position, below, initial)
         self._run(self._cluster.locator.locate(watch.address, self._cluster.deadline()))

@@ -173,6 +173,9 @@ class FileMethods:
     def sweep(self, *, prefix: str = "") -> Call[int]:
         """Deletes the chunks that belong to no file and are over 7 days old, and returns their
         number. It needs all regions.
+
+        Call it daily, because an interrupted upload or delete leaves such chunks behind. An empty
+        `prefix` covers all files.
         """
         now_ms, count = (yield from self._keys.now_ms()), 0
 

@@ -38,6 +38,8 @@ class Groups:
     def create_group(self, kind: str, *, nonce: str | None = None) -> Call[Json]:
         """Returns a new group with its `id`. That of a service has no members. The same `nonce` of
         32 hex digits gives the same group.
+
+        With `nonce=None`, each call makes another group.
         """
         body = encode_json(
             {"kind": kind, "nonce": secrets.token_hex(16) if nonce is None else nonce}
@@ -70,6 +72,9 @@ class Groups:
     ) -> Call[Json]:
         """Returns the `id` and the `code` of an invitation for one person, valid for `expires_in`
         seconds (default and limit: 7 days).
+
+        With `email`, only a user with that verified address can accept it; with `None`, any user
+        who has the code.
         """
         secret = secrets.token_hex(16)
         invited = yield from self._change_group(
@@ -97,6 +102,9 @@ class Groups:
     def users(self, *, search: str | None = None, email: str | None = None) -> Pages[Json]:
         """Yields the `user`, `issuer`, `subject`, `name` and `email` of users who have logged in.
         The `name` is not verified.
+
+        `search` keeps those with that id, or with that text in the name, address or subject.
+        `email` keeps those with that address. Without either, it yields all.
         """
         return _Listing(
             self._cluster, Request("GET", "users", {"search": search, "email": email}), "users"

@@ -47,7 +47,9 @@ Read = TypeVar("Read", bound=Entry | Document)
 UPDATE_PAUSE_SECONDS = 0.05
 #: Most keys that `clear` deletes with one request.
 CLEAR_KEYS_MAX = 500
-#: The default of `after`. It differs from `None`, which `get_document` returns for an absent key.
+#: The default of `after`. It differs from `None`, which `get_document` returns for an absent key. A
+#: consistent keyspace refuses `None`, because the caller has meant a condition and would get a
+#: write without one.
 _NOT_GIVEN: Any = object()
 
 
@@ -58,6 +60,10 @@ class Methods(Queries, Groups):
 
     A write gets the lifetime that it names by `expires_in` or `expires_at`, or else that of the
     read `after`, or else the keyspace's `ttl`.
+
+    For these arguments, and for `fence`, `where`, `prefix`, `least` and `most`, `None` is the same
+    as leaving the argument out. So `expires_in=None` does not mean "never". `after=None` is
+    special; see `put_document`.
     """
 
     _awaits = False
@@ -93,6 +99,10 @@ class Methods(Queries, Groups):
         Later patches can add to its integers and lists. Additions that `after` has not seen still
         count. Dicts merge with concurrent writes, unless they are `atomic`. In a consistent
         keyspace, `after` and `fence` are conditions, as for `put`.
+
+        `after=None` does not mean that the key was absent. It is the same as leaving `after` out,
+        except in a consistent keyspace, where it raises `bad_request`: use `create` there. Note
+        that `get_document` returns `None` for an absent key.
         """
         operation = Operation({"document": value})
         return self._change(
@@ -129,6 +139,8 @@ class Methods(Queries, Groups):
         A consistent keyspace also takes conditions: `after` and `fence` as for `put`, and `where`
         as for `find`, which raises `unmatched` or `absent`. Its operations are `counter_add`,
         `set_add`, `set_remove`, `put` and `delete`.
+
+        `after=None` is as for `put_document`.
         """
         condition = {} if where is None else {"where": where}
         operation = Operation({"patch": encode_patch(changes), **condition})
@@ -167,6 +179,10 @@ class Methods(Queries, Groups):
         In a consistent keyspace, it raises `changed`, `exists` or `absent` if the key is no longer
         as `after` has seen it. With a lock's `fence`, it raises `fenced` if the key was written
         with a greater one.
+
+        `after=None` does not mean that the key was absent. It is the same as leaving `after` out,
+        except in a consistent keyspace, where it raises `bad_request`. For an absent key, pass the
+        entry that `get` has returned.
         """
         deadline = yield from self._wait_for_key(address)
         after = yield from self._checked_after(address, after, deadline)
@@ -268,6 +284,9 @@ class Methods(Queries, Groups):
         read would show.
 
         In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
+
+        `after=None` is the same as leaving `after` out, so it removes a value that was written
+        after `get_document` returned `None`. In a consistent keyspace it raises `bad_request`.
         """
         return self._change(address, Operation.delete(), after, {"w": w, "level": level}, fence)
 

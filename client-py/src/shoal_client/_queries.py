@@ -46,6 +46,9 @@ class Queries:
         Their keys begin with `prefix`, and `from_ <= key < to`, also with `reverse`. With the
         `cursor` of a page, they follow that page. `below` includes the collections below the named
         one: `site:1:ada` for `site:1` (docs/guides/subtrees.md).
+
+        `limit=None` yields all entries, and `cursor=None` begins at the start. The last page has
+        the cursor `None`, so a loop over pages must stop there.
         """
         request = scanning(
             address, below, level=level, reverse=reverse, **key_range(prefix, from_, to)

@@ -140,7 +140,10 @@ class Run:
         most: int | None = None,
         fence: int | None = None,
     ) -> None:
-        """Adds to a whole number. The transaction is `refused` if that leads beyond a bound."""
+        """Adds to a whole number. The transaction is `refused` if that leads beyond a bound.
+
+        `None` for `least` or `most` is no bound on that side.
+        """
         self._write({"at": address, "add": by}, least=least, most=most, fence=fence)
 
     def delete(self, address: Address | str, *, fence: int | None = None) -> None:

@@ -179,7 +179,7 @@ impl Client {
 
     /// Returns each node's round trips and lag to the other regions. A node that cannot be reached
     /// is listed without links. [`RegionSync`] says how to wait until all earlier writes have
-    /// reached the other regions.
+    /// reached the other regions. With `None`, it only reports.
     ///
     /// # Errors
     /// `forbidden` without `read:*`, or with `sync` without `admin:*`; or no node responded.

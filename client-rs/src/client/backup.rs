@@ -79,8 +79,8 @@ impl Client {
 }
 
 impl Keyspace {
-    /// Returns the reader of the partition with this index, below 256. It needs `r` replicas, or a
-    /// read quorum.
+    /// Returns the reader of the partition with this index, below 256. It needs `r` replicas, or
+    /// with `None` a read quorum.
     #[must_use]
     pub fn partition_reader(&self, index: u16, r: Option<u8>) -> PartitionReader {
         let scan = r.into_iter().fold(self.scan_partition(index), Scan::r);

@@ -277,7 +277,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Sends the operations of a round that have no verdict.
+    /// Sends the operations of a round that have no verdict (final result) yet.
     async fn send_open(&mut self, round: &[usize], verdicts: &mut Verdicts) -> Result<(), Error> {
         let is_unread = |at: &usize| verdicts[*at].is_none() && self.items[*at].observed.is_none();
         let to_read: Vec<usize> = round.iter().copied().filter(is_unread).collect();

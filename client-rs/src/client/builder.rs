@@ -163,7 +163,7 @@ impl Builder {
     }
 
     /// Lets the trace of each call continue in the nodes. The client calls `current` inside the
-    /// call's span, and sends the W3C `traceparent` that it returns.
+    /// call's span, and sends the W3C `traceparent` that it returns. With `None`, it sends none.
     ///
     /// With the crates `opentelemetry`, `opentelemetry_sdk` and `tracing-opentelemetry`:
     ///

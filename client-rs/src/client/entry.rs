@@ -83,7 +83,8 @@ impl Snapshot {
         self.lifetime.as_ref()
     }
 
-    /// Returns the version of the value, in a consistent keyspace.
+    /// Returns the version of the value in a consistent keyspace; `None` in other keyspaces, or if
+    /// the key is absent.
     #[must_use]
     pub const fn version(&self) -> Option<Version> {
         self.version

@@ -286,7 +286,8 @@ impl Files {
     }
 
     /// Deletes the chunks that belong to no file and are over 7 days old, and returns their number.
-    /// Call it daily. It needs all regions.
+    /// Call it daily, because an interrupted upload or delete leaves such chunks behind. An empty
+    /// `prefix` covers all files. It needs all regions.
     ///
     /// # Errors
     /// See [`Error`].

@@ -666,13 +666,15 @@ impl<R> Rows<R> {
     }
 
     /// Returns the position after the pages received so far, which may include rows that were not
-    /// taken yet.
+    /// taken yet. `None` has two meanings: the last page has arrived, or a scan from the start has
+    /// no page yet. A scan that is given `None` begins at the start.
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         self.scan.request.cursor.clone().map(Cursor)
     }
 
-    /// Returns the name of the index that the latest page has used.
+    /// Returns the name of the index that the latest page has used; `None` if it used none, or
+    /// before the first page.
     #[must_use]
     pub fn index(&self) -> Option<&str> {
         self.index.as_deref()

@@ -343,7 +343,7 @@ impl Current {
             .map_err(|error| self.key.key.named_in(error))
     }
 
-    /// Returns the value as stored.
+    /// Returns the value as stored; `None` if the key is absent.
     #[must_use]
     pub const fn stored(&self) -> Option<&Value> {
         self.value.as_ref()

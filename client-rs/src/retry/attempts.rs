@@ -203,7 +203,8 @@ impl Attempts {
         Self { is_urgent, ..self }
     }
 
-    /// Sets whether all running attempts wait for nodes that respond to no other request either.
+    /// Sets whether all running attempts wait for nodes that respond to no other request either. A
+    /// hedge then adds no load, so it needs no budget.
     pub const fn note_avoided(&mut self, is_avoided: bool) {
         self.is_avoided = is_avoided;
     }

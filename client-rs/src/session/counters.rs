@@ -3,7 +3,8 @@
 //! A delta does not say "add 2", which would count again when it is repeated. It says "this session
 //! has added 7 in all". So each total contains all earlier additions of the session, and must
 //! contain none that the application was told had failed:
-//! - A counter operation is bound only when the earlier ones on its key have a verdict.
+//! - A counter operation is bound only when the earlier ones on its key have a verdict: applied,
+//!   refused or unknown.
 //! - A refused addition is subtracted from the total. One with an unknown outcome stays in it,
 //!   because a replica may have it.
 //!

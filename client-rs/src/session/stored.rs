@@ -27,7 +27,7 @@ pub struct StoredSession {
     last_dot: u64,
     hlc: Hlc,
     totals: Vec<((Place, Path), Running)>,
-    /// Operations without a verdict, by dot.
+    /// Operations without a verdict (applied, refused or unknown), by dot.
     open: Vec<(u64, Open)>,
     ahead: Ahead,
     chain: StoredChain,

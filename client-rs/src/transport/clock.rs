@@ -33,7 +33,7 @@ impl Clock {
         Now { instant, wall }
     }
 
-    /// Sets the wall time to the time of a node's clock.
+    /// Sets the wall time to the time of a node's clock, because that of this machine may be wrong.
     pub(crate) fn set(&self, wall: WallTime) {
         self.wall_at_zero.store(wall.0.saturating_sub(self.instant().0 / 1_000), Relaxed);
     }

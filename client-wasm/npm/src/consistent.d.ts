@@ -142,7 +142,7 @@ export interface Versioned<T = unknown> {
   create(value: T, lifetime?: Lifetime): Promise<number>;
   /**
    * Writes the value if the key still has the version that `read` returned, and returns the new
-   * one.
+   * one. The version `null` requires that the key is absent.
    */
   replace(version: number | null, value: T, lifetime?: Lifetime): Promise<number>;
   /** Writes the value without a condition, and returns its version. */

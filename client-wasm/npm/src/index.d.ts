@@ -147,7 +147,10 @@ export interface Status {
    * `storage`, and stored ones wait.
    */
   readonly storage: 'ok' | 'failing';
-  /** The node to which this browser is connected. */
+  /**
+   * The node to which this browser is connected; `null` before the first connection. It can still
+   * name the last node after a connection has ended, so check `state`.
+   */
   readonly node: string | null;
   /** The region of that node, if it has one. */
   readonly region: string | null;
@@ -339,7 +342,7 @@ export interface Query<T = unknown> {
   limit?: number;
   /**
    * Continues after an earlier page of this query, which any client or node may have returned. With
-   * the opposite `reverse`, goes back.
+   * the opposite `reverse`, goes back. `null` begins at the start.
    */
   cursor?: string | null;
   /** The least key, inclusive, also with `reverse`. */
@@ -485,7 +488,7 @@ export interface Page<R> {
    * False if a row is too large to be read. Without a quorum, the query fails with `unavailable`.
    */
   readonly complete: boolean;
-  /** The index that the nodes have used. */
+  /** The index that the nodes have used; `null` if they used none. */
   readonly index: string | null;
   /** Number of rows that were looked at. */
   readonly examined: number;

@@ -94,7 +94,8 @@ export interface After<R> extends Fenced {
   /**
    * The write replaces only what this read has seen, and unchanged numbers keep all their digits.
    * In a consistent keyspace it fails with `changed`, `exists` or `absent` unless the key is still
-   * as it was read. `null` is no condition.
+   * as it was read. `null`, which `getDocument` returns for an absent key, is no condition: it does
+   * not require that the key is still absent.
    */
   after?: R | null;
 }
@@ -295,9 +296,9 @@ export class Client implements AsyncDisposable {
   /**
    * Yields the content of a collection or keyspace (unless `initial` is false), and then every
    * change. Store `change.position` after the work for a change, and pass it to continue there; the
-   * last changes may come again. The watch leaves a node that stops or hangs. It throws if no node
-   * has served it for `timeoutMs`, if the token is refused, and with `keyspace_gone` or `limit`. It
-   * ends when the client is closed.
+   * last changes may come again. A `position` of `null` begins a new watch. The watch leaves a node
+   * that stops or hangs. It throws if no node has served it for `timeoutMs`, if the token is
+   * refused, and with `keyspace_gone` or `limit`. It ends when the client is closed.
    */
   watch<T = unknown>(
     address: Address,

@@ -266,6 +266,6 @@ impl Delivery {
     }
 }
 
-/// Most writes in flight at once. A node accepts at most 64 gaps in one actor's events on an
-/// object, and writes that arrive out of order make gaps.
+/// Most writes in flight at once. A node accepts at most 64 gaps (runs of missing dots) for one
+/// actor in the context of an object, and writes that arrive out of order make gaps.
 const IN_FLIGHT_MAX: usize = 32;

@@ -400,7 +400,9 @@ impl Outbox {
 
 // The rare cases: `documents`, `crowded`, quotas and lost sessions.
 impl Outbox {
-    /// Replaces the first waiting entry of a place by one with another basis.
+    /// Replaces the first waiting entry of a place, and lets it be considered for binding again.
+    /// `documents` calls this when the read of the key has returned and was applied to the entry,
+    /// and when a refusal has made another read due.
     pub(super) fn rebase(&mut self, id: EntryId, entry: Entry) {
         let place = entry.place.clone();
         self.replace(id, entry);

@@ -171,9 +171,10 @@ impl Replica {
         }
     }
 
-    /// Returns whether an entry that was refused for gaps would keep the session from being
-    /// renewed. That is so if no earlier write of this replica is left that could close them. Other
-    /// writers of a shared key can cause such gaps, which must not stop the writes to all keys.
+    /// Returns whether an entry that was refused for gaps in the key's context (earlier writes that
+    /// the node lacks) would keep the session from being renewed. That is so if no earlier write of
+    /// this replica is left that could close them. Other writers of a shared key can cause such
+    /// gaps, which must not stop the writes to all keys.
     fn holds_up_renewal(&self, now: Now, id: EntryId) -> bool {
         if !self.needs_session(now) {
             return false;

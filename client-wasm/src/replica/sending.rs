@@ -21,7 +21,7 @@ use super::{Effect, EntryId, Failure, Replica, crowded};
 struct PlaceState {
     /// The joint effect of the earlier entries; computed when the first entry is bound.
     seen: Option<Seen>,
-    /// Whether a bound counter operation has no verdict yet.
+    /// Whether a bound counter operation has no verdict (applied, refused or unknown) yet.
     is_counting: bool,
     /// Whether this entry and all later ones must wait.
     is_blocked: bool,

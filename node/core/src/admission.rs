@@ -333,7 +333,9 @@ impl Reservation {
         is_allowed
     }
 
-    /// Sets the reservation to exactly `bytes`, even if there is no capacity.
+    /// Sets the reservation to exactly `bytes`, even if there is no capacity. This is for memory
+    /// that is already in use or must not be refused, such as the response to a write that was
+    /// made.
     pub fn set(&mut self, bytes: usize) {
         let Balance { held: own, credential, budget, .. } = &*self.account.0;
         // The additions wrap around, so they also subtract.

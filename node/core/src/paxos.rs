@@ -209,7 +209,8 @@ impl<T> Proposer<T> {
         }
     }
 
-    /// Sets the times by which values expire. Until then, no value does.
+    /// Sets the times by which values expire. No value expires before the first call, because a
+    /// delete is final and needs a time that has certainly passed.
     pub const fn set_expiry_clock(&mut self, clock: ExpiryClock) {
         self.expiry_clock = clock;
     }

@@ -375,7 +375,8 @@ impl<T: Clone> Replica<T> {
         self.wake_scheduled(now);
     }
 
-    /// Sets the day and the horizon of the durable cluster metadata.
+    /// Sets the day and the horizon of the durable cluster metadata. Writes are checked against
+    /// them, because replicas may have purged the actors that ended by the horizon.
     pub const fn set_calendar(&mut self, calendar: Calendar) {
         self.calendar = calendar;
     }

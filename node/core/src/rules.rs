@@ -83,7 +83,8 @@ pub enum Rule {
     OutdatedIsSetAside,
     /// Damaged files stay in place until enough other holders are complete to catch up from.
     DamageAwaitsHolders,
-    /// A write is refused if it has a floor on a day that is not over for its replica.
+    /// A write is refused if its context has a floor (a day that stands for all actors that have
+    /// ended by it) on a day that is not over for its replica.
     FloorsAreKnown,
     /// A day is settled only by walks whose first cut came after all stores had closed it.
     SettlesByLaterWalks,

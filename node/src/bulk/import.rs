@@ -299,7 +299,8 @@ impl<'a> Import<'a> {
         if self.applier.is_restore { Lines::unlimited(bytes) } else { Lines::new(bytes) }
     }
 
-    /// Sets existing counters to the record's value instead of adding it.
+    /// Makes the import set existing counters to the record's value instead of adding it. A restore
+    /// with `--as-new` needs that, or it would add the saved count to the present one.
     pub(crate) const fn set_counters(&mut self) {
         self.applier.counters = Counters::Set;
     }

@@ -9,8 +9,8 @@
 //! Source: docs/design/storage.md#change-feed.
 //! Invariants: a page has no change above `Store::feed_limit`, or `Store::watch_limit` for a watch,
 //! so a reader that continues from `next` misses nothing. (A page of keys goes on to
-//! `Store::feed_end`.) Below `floor`, entries were removed, and the reader must compare digests
-//! instead.
+//! `Store::feed_end`.) Below `floor`, entries were removed (a *gap*), and the reader must compare
+//! digests instead.
 
 mod hidden;
 pub(crate) mod intents;

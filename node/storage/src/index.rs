@@ -181,7 +181,8 @@ impl Lookups {
 
 impl Store {
     /// Sets the indexes. Sweeps build the new ones, and remove all others. Call it together with
-    /// `set_lww`.
+    /// `set_lww`, because flushes and sweeps write the entries of the indexes that are set at that
+    /// time.
     pub fn set_indexes(&mut self, indexes: &Arc<Indexes>) {
         if self.rules.indexes != *indexes {
             let before = ids(&self.rules.indexes);

@@ -213,7 +213,8 @@ impl Store {
         store
     }
 
-    /// Sets the cluster's key for digests. No memtable is flushed before it is set.
+    /// Sets the cluster's key for digests. No memtable is flushed before it is set, because a flush
+    /// computes the digests of its rows.
     pub fn set_digest_key(&mut self, key: DigestKey, out: &mut Vec<StoreEffect>) {
         self.rules.digest_key = Some(key);
         self.flush_when_due(out);
@@ -242,8 +243,9 @@ impl Store {
         }
     }
 
-    /// Sets the keyspaces for which no compression dictionary is trained. Call it together with
-    /// `set_lww`.
+    /// Sets the keyspaces for which no compression dictionary is trained, because a dictionary
+    /// would keep fragments of deleted values on the disk. Call it together with `set_lww`: a flush
+    /// that does not know the setting yet could train one.
     pub fn set_no_dictionary(&mut self, keyspaces: &Arc<BTreeSet<KeyspaceId>>) {
         self.rules.no_dictionary = Arc::clone(keyspaces);
     }

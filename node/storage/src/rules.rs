@@ -40,7 +40,8 @@ pub enum StorageRule {
     QuarantineEqualsNothing,
     /// Sweeps list the rows with an intent or an open record.
     SweepsFindIntents,
-    /// A row stays while its promise is not below the floor.
+    /// A row stays while its promise is not below the floor: the start of the GC horizon's day, in
+    /// the unit of ballots (`Epoch::floor`).
     PromisesKeepTheirRow,
     /// A row stays while one of its stamps is not from before the floor.
     StampsKeepTheirRow,

@@ -89,7 +89,7 @@ impl KeyspaceSpec {
         self.changed(quorum, self.ttl_s()).expect("a consistent keyspace has strict quorums")
     }
 
-    /// Sets the default lifetime in seconds.
+    /// Sets the default lifetime of register values in seconds; `None` for no default.
     #[must_use]
     pub const fn with_ttl(self, ttl_s: Option<u32>) -> Self {
         Self { ttl_s, ..self }

@@ -87,8 +87,8 @@ pub enum DataRequest {
     #[serde(skip)]
     GetPart(Box<Get>, crate::object::Footprint),
     /// Carry out a `Proposal::of_step`. Response: `Stepped`, and never `Blocked`, because the node
-    /// settles the intents that it meets. A plain read waits for the intent of a write here, and
-    /// gets `Got`. Only a node itself makes this request.
+    /// settles (applies or drops) the intents that it meets. A plain read waits for the intent of a
+    /// write here, and gets `Got`. Only a node itself makes this request.
     #[serde(skip)]
     Step(Proposal),
 }

@@ -93,9 +93,9 @@ impl Object {
         presented: &Context,
         horizon: Day,
     ) -> Result<(), AuthorError> {
-        // A floor and a sum of counter cells speak of all actors that have ended by their day. A
-        // reset can bring a sum to a replica that has no floor yet, so a reader cannot always prove
-        // a sum. The horizon does that.
+        // A context's floor and a sum of counter cells speak of all actors that have ended by their
+        // day. A reset can bring a sum to a replica that has no floor yet, so a reader cannot
+        // always prove a sum. The horizon does that.
         let mut summed = Day::NONE;
         self.body.each_cell(&mut |actor, _| {
             summed = summed.max(actor.summed_days().unwrap_or_default().1)

@@ -38,7 +38,8 @@ impl Body {
         Self { map: Keyed::one(field, body), ..Self::default() }
     }
 
-    /// Returns the floors that reset all counters at and below this place.
+    /// Returns the floors that reset all counters at and below this place. The *floor* of a counter
+    /// cell is the part of its totals that a reset has seen, not the floor of a context.
     pub(crate) fn floors(&self) -> Self {
         let Self { register: _, flag: _, set: _, marks: _, counter, map } = self;
         Self {

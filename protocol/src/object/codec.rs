@@ -1,7 +1,8 @@
 //! Canonical encoding of objects.
 //!
 //! Shape: a version byte, then MessagePack `[actors, context, floor, body, gone]`; the floor and
-//! `gone` only if there are any. A dot names its actor by the actor's index in the table `actors`.
+//! `gone` only if there are any. The floor is that of the context: a day that stands for the actors
+//! that have ended by it. A dot names its actor by the actor's index in the table `actors`.
 //! `docs/formats/object.md` describes every byte.
 //! Invariant: an object has exactly one encoding, and `decode` accepts no other:
 //! `decode(bytes)?.encode() == bytes`. Replicas compare hashes of these bytes, so a second encoding

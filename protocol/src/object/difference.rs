@@ -9,8 +9,8 @@ use crate::object::{Object, merge};
 impl Object {
     /// Returns the smallest delta that changes `old` as merging all of this object would: it has
     /// the content that `old` lacks, and the removals that `old` has not seen. Merging the delta
-    /// into a third object is safe, but may not be enough there. A higher floor or a sum of counter
-    /// cells can only be sent with the whole object.
+    /// into a third object is safe, but may not be enough there. A higher floor of the context or a
+    /// sum of counter cells can only be sent with the whole object.
     #[must_use]
     pub fn delta_for(&self, old: &Self) -> Self {
         let delta = self.unseen_by(old);

@@ -64,7 +64,8 @@ impl Body {
     }
 
     /// Returns the edits of this field that are dated before `cutoff`: the dots of elements and
-    /// marks, and the floors of additions.
+    /// marks, and the counter floors (the totals that a reset has seen) that would remove the
+    /// additions.
     pub(super) fn edits_before(&self, cutoff: WallTime) -> (impl Iterator<Item = Dot>, Counter) {
         let entries = self.set.iter().chain(self.marks.iter()).flat_map(|(_, dots)| dots.iter());
         let dots = entries.filter(move |(_, date)| date.wall() < cutoff).map(|(dot, _)| dot);

@@ -182,9 +182,9 @@ impl Operation {
         }
     }
 
-    /// Returns whether binding fixes counter totals or floors. A session may bind such an operation
-    /// only when all its earlier ones on the key have a verdict
-    /// (docs/design/data-model.md#binding).
+    /// Returns whether binding fixes counter totals, or the floors up to which a reset removes
+    /// them. A session may bind such an operation only when all its earlier ones on the key have a
+    /// verdict: applied, refused or unknown (docs/design/data-model.md#binding).
     #[must_use]
     pub fn binds_counters(&self) -> bool {
         let (path, operation) = self.target();

@@ -9,8 +9,8 @@
 //!
 //! - A limit refuses only an operation that brings more of what the limit counts. So a retry of an
 //!   applied operation is accepted, unless it holds more than one write can bring.
-//! - A removal may exceed a limit by a bounded *reserve*. It adds to the context, so without the
-//!   reserve a full object could never be emptied.
+//! - A removal may exceed a limit by a *reserve*, a quarter of the limit. It adds to the context,
+//!   so without the reserve a full object could never be emptied.
 //! - Beyond that reserve, an operation cannot pay for new content by removing other content.
 //!   Several replicas could accept such swaps at once, each for the same removal, and the object
 //!   would grow without end.
@@ -1084,6 +1084,8 @@ mod tests {
                 WallTime(0),
             )
         };
+        // The delta removes content, so it may exceed the limit of 64 gaps by the reserve, which is
+        // a quarter: 64 + 16. The 10 kB that it frees allow no more than that.
         assert_eq!(with(80), Ok(()));
         assert_eq!(with(81), Err(ValidationError::TooManyGaps { count: 81, count_max: 64 }));
     }

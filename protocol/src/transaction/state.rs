@@ -20,7 +20,8 @@ pub struct WriteIntent {
     pub write: Option<PendingWrite>,
 }
 
-/// All that another request needs to settle an intent.
+/// All that another request needs to *settle* an intent: to apply or drop it, as its transaction
+/// has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IntentName {
     /// The key that keeps the record.

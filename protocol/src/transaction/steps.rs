@@ -209,10 +209,10 @@ pub fn intent_patience(farthest: Distance) -> Duration {
     Duration::from_secs(1) + 6 * farthest.round_trip()
 }
 
-/// Returns how long a blocked write waits at its proposer before the intent is settled. Guess: most
-/// transactions end by then. A shorter wait does more needless work for transactions that are about
-/// to end, and a longer one delays the write if their coordinator has died. It must stay well below
-/// `proposer_patience`.
+/// Returns how long a blocked write waits at its proposer before the intent is settled (applied or
+/// dropped). Guess: most transactions end by then. A shorter wait does more needless work for
+/// transactions that are about to end, and a longer one delays the write if their coordinator has
+/// died. It must stay well below `proposer_patience`.
 #[must_use]
 pub fn intent_wait(farthest: Distance) -> Duration {
     Duration::from_millis(20) + farthest.round_trip()

@@ -138,7 +138,7 @@ impl<T: DeserializeOwned> Find<T> {
         Rows::new(self.scan, decode)
     }
 
-    /// Returns the first document.
+    /// Returns the first document; `None` if no document matches.
     ///
     /// # Errors
     /// As for [`Scan::page`], and [`Error::Decode`].

@@ -264,7 +264,8 @@ impl<T> Backlog<T> {
     }
 
     /// Removes the first item of a tenant, or asks for another ticket if the quantum has ended.
-    /// Call it until it returns `None`.
+    /// Call it until it returns `None`, because only that last call asks for the ticket for the
+    /// items that are left.
     pub(crate) fn pop(&mut self, tenant: Tenant, quantum: &mut Quantum) -> Option<T> {
         let queue = self.queues.get_mut(&tenant)?;
         if !quantum.has_time() {

@@ -1,4 +1,6 @@
-//! The record of tombstone GC: what this store has settled and purged. It is a blob of the store.
+//! The record of tombstone GC: what this store has settled and purged. It is a blob of the store. A
+//! day is *settled* when anti-entropy has run with all other holders, after all stores had closed
+//! that day.
 //!
 //! Shape: a version byte, then MessagePack. A restored copy of the data directory brings its own
 //! record. So a store trusts only the record, and never what the cluster metadata says of it.

@@ -1,4 +1,5 @@
-//! A round of tombstone GC: the stores that settle a day together.
+//! A round of tombstone GC: the stores that settle a day together. To *settle* it is to run
+//! anti-entropy with the other holders, after all stores have closed the day.
 //!
 //! Shape: every node computes the round from the cluster metadata. It has all members, and its day
 //! is the latest one that all of them have closed.

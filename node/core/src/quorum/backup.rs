@@ -206,8 +206,8 @@ impl ChangeListing {
         {
             return Step::Pending;
         }
-        // An outage must not look like a gap, after which the backup would read the whole
-        // partition.
+        // An outage must not look like a gap in the change feed (lost entries), after which the
+        // backup would read the whole partition.
         let (replied, needed) = self.tally.reach(|node| self.readable.contains(node));
         if replied < needed {
             let error = cx

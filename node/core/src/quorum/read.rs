@@ -350,7 +350,8 @@ impl Read {
         self.fail(cx)
     }
 
-    /// Sets the time at which one more replica is asked.
+    /// Sets the time at which one more replica is asked, so that a slow replica does not hold up
+    /// the read.
     fn start_hedge_timer(&self, cx: &mut OpContext<'_>) {
         let candidates = self.replicas.candidates.iter();
         let shortest = candidates.map(|next| cx.hedge.delay_before(*next)).min();

@@ -24,7 +24,8 @@ pub(super) struct Monitor {
     pub(super) meter: ProgressMeter,
     pub(super) stalls: Stalls,
     pub(super) check_at: Option<Instant>,
-    /// Pairs that were not equal at their last verdict, although the peer had nothing more to give.
+    /// Pairs that were not equal at their last verdict (the result of an exchange for one
+    /// partition), although the peer had nothing more to give.
     exhausted: BTreeSet<ReplicaPair>,
 }
 

@@ -101,7 +101,8 @@ impl Audit {
         self.in_flight.get(&of).map(|request| &*request.by)
     }
 
-    /// Sets the id that the request has over HTTP.
+    /// Sets the id that the request has over HTTP, so that its audit line names it by that id, and
+    /// not by its connection and number.
     pub(crate) fn name(&mut self, of: (ConnectionId, RequestId), name: Arc<str>) {
         if let Some(request) = self.in_flight.get_mut(&of) {
             request.name = Some(name);

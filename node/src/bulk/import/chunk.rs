@@ -101,8 +101,8 @@ pub(super) fn rounds<T>(operations: &[T], line_of: impl Fn(&T) -> usize) -> Vec<
     rounds.iter().flat_map(|round| round.chunks(BATCH_COUNT_MAX)).map(<[_]>::to_vec).collect()
 }
 
-/// Counter operations of one key in flight. In any order, they leave a quarter of the gaps that a
-/// session may have there.
+/// Counter operations of one key in flight. In any order, they leave a quarter of the gaps (runs of
+/// missing dots) that a session may have in the key's context.
 const KEY_COUNTS_MAX: usize = 32;
 
 #[cfg(test)]

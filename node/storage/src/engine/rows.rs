@@ -177,7 +177,8 @@ impl RowsWriter {
         })
     }
 
-    /// Sets the shape of the trees.
+    /// Sets the shape of the Merkle trees. Tests choose small ranges, to reach all levels with few
+    /// rows.
     pub(super) const fn with_fanout(mut self, fanout: Fanout) -> Self {
         self.bounds.fanout = fanout;
         self

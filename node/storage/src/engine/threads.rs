@@ -254,7 +254,8 @@ impl RowsThread {
         Self { rows: FailStop(Some((rows, held))), rest: Box::new(|_| {}), space }
     }
 
-    /// Sets the function that is called after every chunk.
+    /// Sets the function that is called after every chunk. It may sleep, to leave time for the
+    /// other storage threads.
     #[must_use]
     pub fn resting(self, rest: Rest) -> Self {
         Self { rest, ..self }

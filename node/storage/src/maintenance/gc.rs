@@ -7,8 +7,8 @@
 //! is left is removed. A row that becomes smaller is rewritten.
 //! Source: docs/design/tombstone-gc.md#the-pass.
 //! Invariant: a pass begins when everything that the store held before is in the rows. A row alone
-//! could lack a write that its floor would then remove, and a memtable could hold a value that only
-//! a removed tombstone had hidden.
+//! could lack a write that the floor of its context (the day that stands for all purged actors)
+//! would then remove, and a memtable could hold a value that only a removed tombstone had hidden.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -183,7 +183,8 @@ impl Store {
         }
     }
 
-    /// Sets `Sweep::doubted_time` for the next sweeps.
+    /// Sets a time that may have passed, but is not certain. The next sweeps list the values of
+    /// consistent keyspaces that expire by it, and their proposers decide (`Sweep::doubted_time`).
     pub const fn set_doubted_time(&mut self, time: Option<WallTime>) {
         self.sweeper.doubted_time = time;
     }

@@ -35,7 +35,7 @@ impl Binding<'_> {
     }
 
     /// Lets a single write into a field replace the edits there, and a reset the written value.
-    /// Returns the floors for that.
+    /// Returns the counter floors for that: the totals up to which the counters are reset.
     pub(super) fn change_other_layer(&mut self, operation: &Operation, here: &Body) -> Body {
         if let Operation::Put { value } | Operation::Replace { value } = operation {
             // A plain counter or set stays, and validation refuses a value of another type.

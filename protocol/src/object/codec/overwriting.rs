@@ -18,7 +18,7 @@ use crate::time::{Day, Hlc};
 /// The beginning of a stored object, divided by whether a delta names the actor.
 struct SplitHead<'a> {
     actors: ActorTable,
-    /// The floor, and the dots of the actors that the delta names.
+    /// The floor of the context, and the dots of the actors that the delta names.
     named: Context,
     /// The bytes of all other entries that have dots, in order.
     others: Vec<(Actor, &'a [u8])>,

@@ -2,6 +2,9 @@
 //!
 //! Shape: a delta is stored by the replica that validates it. The others get it late, twice or
 //! never, or by repair.
+//!
+//! A replica has a *gap* here if it has a change, but lacks one that this change had seen
+//! (`Twin::has_gaps`). That is not the same as a gap in the context of its object.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -309,7 +312,9 @@ impl Cluster {
         self.settle(at)
     }
 
-    /// Compares a replica with the model, and prunes it. Which values lose is not defined in a gap.
+    /// Compares a replica with the model, and under `lww` prunes the losing values of both, which
+    /// counts as a new change. Does neither while the replica lacks a change that its others had
+    /// seen (a gap): what it shows, and which values lose, is not defined then.
     fn settle(&mut self, at: usize) -> Result<(), TestCaseError> {
         let replica = &mut self.replicas[at];
         replica.check(self.conflict, self.now)?;

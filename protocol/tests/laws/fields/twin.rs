@@ -38,6 +38,8 @@ impl Twin {
         self.has | self.follows
     }
 
+    /// Returns whether it lacks a change that one of its changes had seen. This is about the bits
+    /// of `has`, not about gaps in the context of `object`.
     pub(super) fn has_gaps(&self) -> bool {
         self.past() != self.has
     }

@@ -235,7 +235,8 @@ impl Rebalancing {
         named || self.has_caught_up(layout.id())
     }
 
-    /// Sets the pending pulls.
+    /// Sets the pending pulls, except those of partitions that are being dropped. If they have
+    /// changed, it passes them on to anti-entropy, which does the pulling.
     fn want(&mut self, mut wanted: BTreeSet<PullSource>, out: &mut Vec<Effect>) {
         wanted.retain(|(partition, _)| !self.dropped.is_dropping(*partition));
         if self.pulls.want(&wanted) {

@@ -26,7 +26,7 @@ pub(super) struct ShareHolder {
 pub(super) struct RingShares {
     /// Most replicas of one partition in one zone.
     pub(super) zone_cap: usize,
-    /// By node: fewest slots, about 0.95 x fair share.
+    /// By node: its *floor*, the fewest slots that it may hold, about 0.95 x fair share.
     pub(super) floors: Vec<usize>,
     /// By node: most slots, about 1.10 x floor and at most one per partition.
     pub(super) caps: Vec<usize>,

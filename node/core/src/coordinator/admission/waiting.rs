@@ -56,7 +56,8 @@ impl Waiting {
         self.check_at
     }
 
-    /// Sets the time of the next check.
+    /// Sets when to check again whether there is memory, if a scan still waits. `next_deadline`
+    /// says why that needs a timer.
     pub(crate) fn schedule_check(&mut self, now: Instant) {
         self.check_at = (!self.is_empty()).then_some(now + SWEEP_EVERY);
     }

@@ -108,7 +108,7 @@ impl<T> Proposer<T> {
         let Some(poll) = queue.poll.as_ref().filter(|poll| poll.is_lost(cluster)) else { return };
         let (replied, needed) = poll.reach(cluster);
         if poll.phase == RoundPhase::Read && replied >= needed {
-            // A majority has responded, but does not agree. Only a full round can settle the state.
+            // A majority has responded, but does not agree. Only a full round can decide the state.
             let newest = poll.newest.clone();
             self.prepare(cx, queue, newest);
         } else if poll.is_full {

@@ -240,7 +240,8 @@ impl Feeds {
         true
     }
 
-    /// Returns the next position of a list that is settled.
+    /// Returns the next position of the list. It is valid only once the head is known; see the
+    /// invariant of this module.
     pub(super) fn head(&self) -> Option<&Position> {
         self.comparison.decided.front().map(|(position, _)| position).or_else(|| self.first_row())
     }

@@ -108,8 +108,8 @@ impl Watched {
     }
 
     /// Returns whether a watch can go on from `marks` without missing an acknowledged write. In
-    /// some layout, the replicas that were followed without a gap must overlap with every write
-    /// quorum.
+    /// some layout, the replicas that were followed without a gap (changes that they could not
+    /// list) must overlap with every write quorum.
     pub(super) fn can_continue_from(&self, cluster: ClusterView<'_>, marks: &Marks) -> bool {
         cluster
             .rings

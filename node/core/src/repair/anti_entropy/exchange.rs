@@ -4,6 +4,15 @@
 //! the Merkle roots of the partitions. A partition with equal roots is done. Each other one gets a
 //! `Walk`.
 //!
+//! The node that begins an exchange drives all of it, and only that node has an `Exchange`.
+//! `driving` sends its requests and brings the responses. The peer only responds: its half is
+//! `serve`, which also serves this node's own side.
+//!
+//! The two snapshots are not of exactly the same moment. Both requests for a cut are issued in one
+//! step, and each side cuts when its request arrives. So they are about one trip over the network
+//! apart, plus any time in queues. A write that reaches only one side before its cut looks like a
+//! difference. That costs work, but does no harm.
+//!
 //! ```text
 //!         request the roots            both sides have
 //!         from both sides              responded

@@ -1,9 +1,19 @@
 //! The schedule of anti-entropy: which partitions are compared with which peer, and when.
 //!
+//! An exchange ends with a *verdict* on each partition: its result, such as "equal now" or "failed"
+//! (`PartitionVerdict`). The verdict decides whether the partition is tried again early.
+//!
+//! A *pull* is a request of rebalancing that this node gets all that one peer has of one partition.
+//! It has no messages of its own. An ordinary exchange does it, if its verdict says that nothing is
+//! left to fetch.
+//!
+//! A partition has *backed off* if this node has left it out of an exchange because the peer was
+//! already walking it. A second walk would find the same differences. The partition is tried again
+//! after a delay, as after a failure.
+//!
 //! Shape: each peer has a time for the next routine exchange of all shared partitions, and a set of
 //! partitions that are compared earlier, because another part of the node has asked for that or
-//! because they failed. The schedule also keeps the wanted pulls, which are exchanges that
-//! rebalancing waits for.
+//! because they failed. The schedule also keeps the wanted pulls.
 //! Units: µs of `Instant`.
 //! Source: docs/design/repair.md#anti-entropy.
 //! Invariants: no exchange is due with a peer that cannot be reached. A pull is done only by an
@@ -97,7 +107,8 @@ impl Schedule {
         }
     }
 
-    /// Sets which partitions this node shares with each peer.
+    /// Sets which partitions this node shares with each peer. A newly shared one brings the routine
+    /// exchange with that peer forward, because it has not been compared yet.
     pub(crate) fn hold(&mut self, now: Instant, shared: &BTreeMap<NodeId, BTreeSet<Partition>>) {
         for (node, peer) in self.peers.iter_mut() {
             let kept = shared.get(node);
@@ -134,7 +145,8 @@ impl Schedule {
         }
     }
 
-    /// Sets the peers that handoff is delivering to. No exchange with them begins.
+    /// Sets the peers that handoff is delivering to. No exchange with them begins, because it would
+    /// find the differences that handoff is about to remove.
     pub(crate) fn wait_for(&mut self, receiving_handoff: BTreeSet<NodeId>) {
         self.receiving_handoff = receiving_handoff;
     }
@@ -197,7 +209,9 @@ impl Schedule {
         }
     }
 
-    /// Sets the wanted pulls. `last` is the number of the last exchange that began.
+    /// Sets the wanted pulls, and plans an exchange for each new one. `last` is the number of the
+    /// last exchange that began. Only a later one counts for a new pull, because an earlier
+    /// snapshot may lack writes that the peer has by now.
     pub(crate) fn want(&mut self, now: Instant, last: u64, pulls: &BTreeSet<(Partition, NodeId)>) {
         self.wanted.retain(|pull, _| pulls.contains(pull));
         for (partition, node) in pulls {

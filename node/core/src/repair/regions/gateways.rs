@@ -61,7 +61,8 @@ impl Repair {
         fetch.sources.insert(source);
     }
 
-    /// Handles a verdict. `was_behind`: what the peer's root said at the first cut.
+    /// Handles a verdict, the result of an exchange for one partition. `was_behind`: what the
+    /// peer's root said at the first cut.
     pub(in crate::repair) fn advance_fetch(
         &mut self,
         partition: Partition,

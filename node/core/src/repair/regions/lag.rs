@@ -119,7 +119,7 @@ impl Repair {
         }
     }
 
-    /// Notes what a verdict proves of a far peer.
+    /// Notes what a verdict (the result of an exchange for one partition) proves of a far peer.
     pub(in crate::repair) fn advance_backlog(
         &mut self,
         exchange: ExchangeId,

@@ -221,7 +221,7 @@ pub(super) fn has_corrupt_key(feed: &impl ReadPairs, key: &[u8]) -> Result<bool,
 }
 
 /// Removes a corrupt key beside the place of `key`, if there is one. Readers from before then see a
-/// gap.
+/// gap: they are told that the feed may have lost entries.
 pub(super) fn remove_corrupt_key(
     tables: &mut RowTables<'_>,
     key: &[u8],

@@ -332,8 +332,8 @@ fn update_feed_and_counts(
     counts.rows += changes.iter().filter(|change| change.facts_before.is_none()).count() as u64;
     counts.bytes = counts.bytes.saturating_add_signed(changes.iter().map(RowChange::growth).sum());
 
-    // Entries at or below the floor would never be read. Tell the readers of their keyspaces about
-    // the gap instead.
+    // Entries at or below the feed's floor (the lsn up to which it may have lost entries) would
+    // never be read. Tell the readers of their keyspaces about the gap instead.
     for unlisted in changes.iter().filter(|change| change.lsn <= counts.floor) {
         counts.floors.raise(unlisted.key.keyspace(), unlisted.lsn);
     }

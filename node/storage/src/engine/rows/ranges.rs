@@ -4,9 +4,10 @@
 //! bounds must follow from the rows alone. As in a skip list, each row has a *rank*, from a keyed
 //! hash, and begins a range on each level up to its rank. Most rows have rank 0.
 //!
-//! A range of level 1 has the sum of its rows' digests, so a write updates it without reading the
-//! other rows. A higher range has the `rs_merkle` root of its children. Levels are stored up to the
-//! first that has only one range.
+//! Level 0 means the rows themselves, so the lowest ranges are on level 1. A range of level 1 has
+//! the sum of its rows' digests, so a write updates it without reading the other rows. A higher
+//! range has the `rs_merkle` root of its children. Levels are stored up to the first that has only
+//! one range.
 //!
 //! A range that would be too large is cut at *forced* bounds. These depend on the replica's
 //! history. So the ancestors of such a range have their sum as their hash, which no bound affects.

@@ -1,8 +1,8 @@
 //! Writing sorted pairs into a table that may already have some of the keys.
 //!
 //! Shape: an existing key is read and replaced. For a new key a cursor is opened, and all following
-//! pairs of the same gap are written through it. redb buffers them into full pages, which makes a
-//! load into an empty range fast.
+//! pairs that fall between the same two stored keys (a *gap*) are written through it. redb buffers
+//! them into full pages, which makes a load into an empty range fast.
 
 use std::borrow::Cow;
 use std::ops::Bound;
