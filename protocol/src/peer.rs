@@ -167,7 +167,7 @@ pub enum ReplicaRequest {
         /// The session that bound the delta, if it is an *optional session*: one that its client
         /// can drop, and write without. A key that is crowded for this session refuses the delta
         /// with `Crowded`.
-        visitor: Option<Actor>,
+        optional_session: Option<Actor>,
         /// As in `client::Write`.
         must_win: bool,
         /// As in `client::Write`.

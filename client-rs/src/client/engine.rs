@@ -495,7 +495,7 @@ impl Engine {
 
         loop {
             let now = self.clock.instant();
-            attempts.note_left(open.iter().map(|attempt| u32::from(attempt.is_sent())).sum());
+            attempts.note_sent(open.iter().map(|attempt| u32::from(attempt.is_sent())).sum());
             let step = attempts.step(now, &mut locked(&self.budget));
 
             match step {

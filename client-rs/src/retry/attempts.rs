@@ -210,7 +210,7 @@ impl Attempts {
     }
 
     /// Sets how many of the running attempts were sent. Only those can have been stored.
-    pub fn note_left(&mut self, count: u32) {
+    pub fn note_sent(&mut self, count: u32) {
         self.running_sent = count;
     }
 
@@ -477,7 +477,7 @@ mod tests {
     fn a_refusal_is_reported_only_after_the_other_attempt_ended() {
         let (mut attempts, mut budget, mut rng) = attempts(Repeat::CountsOnce);
         assert_eq!(attempts.step(at(0), &mut budget), Step::Start);
-        attempts.note_left(1);
+        attempts.note_sent(1);
         assert_eq!(attempts.step(at(0), &mut budget), Step::Wait(at(1_000)));
         assert_eq!(attempts.step(at(1_000), &mut budget), Step::Start);
         attempts.ended(at(1_001), End::Responded(RequestError::DiskFull), &mut rng);
@@ -531,7 +531,7 @@ mod tests {
         let (mut attempts, mut budget, _) = attempts(Repeat::CountsOnce);
         assert_eq!(attempts.step(at(0), &mut budget), Step::Start);
         for left in [false, true] {
-            attempts.note_left(u32::from(left));
+            attempts.note_sent(u32::from(left));
             let gave_up = GiveUp { may_have_happened: left, response: None, sent: left };
             assert_eq!(attempts.step(at(5_000), &mut budget), Step::GiveUp(gave_up));
         }
@@ -564,7 +564,7 @@ mod tests {
 
             for (end, ms) in ends {
                 now += ms;
-                attempts.note_left(running);
+                attempts.note_sent(running);
                 match attempts.step(at(now), &mut budget) {
                     Step::Start => {
                         prop_assert!(!(counts_again && (loose || running > 0)), "repeated what may count twice");

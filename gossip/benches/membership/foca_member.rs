@@ -134,20 +134,24 @@ pub(crate) struct Terse;
 
 /// The bytes are not valid, or the buffer is full.
 #[derive(Debug)]
-pub(crate) struct Unfit;
+pub(crate) struct MalformedMessage;
 
-impl std::fmt::Display for Unfit {
+impl std::fmt::Display for MalformedMessage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("does not fit")
     }
 }
 
-impl std::error::Error for Unfit {}
+impl std::error::Error for MalformedMessage {}
 
 impl Codec<Name> for Terse {
-    type Error = Unfit;
+    type Error = MalformedMessage;
 
-    fn encode_header(&mut self, header: &Header<Name>, mut buf: impl BufMut) -> Result<(), Unfit> {
+    fn encode_header(
+        &mut self,
+        header: &Header<Name>,
+        mut buf: impl BufMut,
+    ) -> Result<(), MalformedMessage> {
         let (kind, number, other) = match header.message {
             Message::Ping(number) => (PING, Some(number), None),
             Message::Ack(number) => (1, Some(number), None),
@@ -175,12 +179,13 @@ impl Codec<Name> for Terse {
         Ok(())
     }
 
-    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Name>, Unfit> {
-        let kind = buf.try_get_u8().map_err(|_| Unfit)?;
+    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Name>, MalformedMessage> {
+        let kind = buf.try_get_u8().map_err(|_| MalformedMessage)?;
         let src = name(&mut buf)?;
-        let src_incarnation = buf.try_get_u16().map_err(|_| Unfit)?;
+        let src_incarnation = buf.try_get_u16().map_err(|_| MalformedMessage)?;
         let dst = name(&mut buf)?;
-        let probe_number = if kind <= 5 { buf.try_get_u8().map_err(|_| Unfit)? } else { 0 };
+        let probe_number =
+            if kind <= 5 { buf.try_get_u8().map_err(|_| MalformedMessage)? } else { 0 };
 
         let message = match kind {
             PING => Message::Ping(probe_number),
@@ -194,7 +199,7 @@ impl Codec<Name> for Terse {
             8 => Message::Gossip,
             9 => Message::Broadcast,
             10 => Message::TurnUndead,
-            11.. => return Err(Unfit),
+            11.. => return Err(MalformedMessage),
         };
         Ok(Header { src, src_incarnation, dst, message })
     }
@@ -203,9 +208,9 @@ impl Codec<Name> for Terse {
         &mut self,
         member: &foca::Member<Name>,
         mut buf: impl BufMut,
-    ) -> Result<(), Unfit> {
+    ) -> Result<(), MalformedMessage> {
         if buf.remaining_mut() < MEMBER_BYTES {
-            return Err(Unfit);
+            return Err(MalformedMessage);
         }
         put_name(*member.id(), &mut buf);
         buf.put_u16(member.incarnation());
@@ -217,14 +222,14 @@ impl Codec<Name> for Terse {
         Ok(())
     }
 
-    fn decode_member(&mut self, mut buf: impl Buf) -> Result<foca::Member<Name>, Unfit> {
+    fn decode_member(&mut self, mut buf: impl Buf) -> Result<foca::Member<Name>, MalformedMessage> {
         let id = name(&mut buf)?;
-        let incarnation = buf.try_get_u16().map_err(|_| Unfit)?;
-        let state = match buf.try_get_u8().map_err(|_| Unfit)? {
+        let incarnation = buf.try_get_u16().map_err(|_| MalformedMessage)?;
+        let state = match buf.try_get_u8().map_err(|_| MalformedMessage)? {
             0 => State::Alive,
             1 => State::Suspect,
             2 => State::Down,
-            3.. => return Err(Unfit),
+            3.. => return Err(MalformedMessage),
         };
         Ok(foca::Member::new(id, incarnation, state))
     }
@@ -235,9 +240,9 @@ fn put_name(name: Name, buf: &mut impl BufMut) {
     buf.put_u8(name.life);
 }
 
-fn name(buf: &mut impl Buf) -> Result<Name, Unfit> {
-    let node = buf.try_get_u64().map_err(|_| Unfit)?;
-    Ok(Name { node, life: buf.try_get_u8().map_err(|_| Unfit)? })
+fn name(buf: &mut impl Buf) -> Result<Name, MalformedMessage> {
+    let node = buf.try_get_u64().map_err(|_| MalformedMessage)?;
+    Ok(Name { node, life: buf.try_get_u8().map_err(|_| MalformedMessage)? })
 }
 
 /// Position of the kind in an encoded message, and the kind of a ping.

@@ -182,12 +182,6 @@ struct ProposerContext<'a, T> {
     out: &'a mut Vec<ProposerEffect<T>>,
 }
 
-/// A step, and the turn that it is about.
-struct NamedTurnStep {
-    name: TurnName,
-    step: TurnStep,
-}
-
 impl<T> Proposer<T> {
     /// Creates a proposer that numbers its requests from `first_id`, which no earlier process of
     /// this node has used.

@@ -152,7 +152,7 @@ impl Repair {
                 self.review_regions();
             }
             RepairInput::PeerDown(node) => self.on_peer_down(node, out),
-            RepairInput::GivenTo(nodes) => self.schedule.wait_for(nodes),
+            RepairInput::ReceivingHandoff(nodes) => self.schedule.wait_for(nodes),
             RepairInput::Wanted { pulls } => self.schedule.want(now, self.exchanges_count, &pulls),
             RepairInput::Rate(rate) => self.set_rate(rate),
             RepairInput::Lost { peer, partitions } => {

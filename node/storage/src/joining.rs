@@ -1,11 +1,36 @@
 //! The write path of a store: joins (merges) a delta into memory, and requests its WAL record.
 //!
-//! Shape: if the object is cached and not much larger than the delta, the memtable takes the whole
-//! object, which avoids decoding and joining its own entry. Otherwise the delta is joined into the
-//! memtable's entry. The WAL gets the delta. If values of an `lww` keyspace lost, the WAL also gets
-//! their removal. When an entry first takes the whole object, so does the WAL: a replay reads no
-//! rows, and would keep all parts of later deltas that the row covers.
-//! Source: docs/design/storage.md#memtables.
+//! A write reads nothing from the disk. Merging is associative and commutative, so the store can
+//! collect the deltas of a key in the *memtable*, and merge them with the key's row later: when the
+//! key is read, or when the memtable is flushed.
+//!
+//! # Example
+//!
+//! A set has the row `{a, b}`, and a delta adds `c`:
+//!
+//! ```text
+//!                                  WAL             memtable   row         the replica
+//! `apply` returns lsn 7            (requested)     {c}        {a, b}      holds back its ack
+//! `StoreDone::Synced` through 7    7: add c        {c}        {a, b}      acknowledges
+//! `StoreDone::Flushed`             (released)                 {a, b, c}
+//! ```
+//!
+//! A read returns `{a, b, c}` at each stage, but in the first it waits for the sync, like the ack.
+//! A crash in the first stage may lose `c`, which no client has seen. After a crash in the second,
+//! the replay of the WAL fills the memtable again.
+//!
+//! # Two refinements
+//!
+//! Usually memtable and WAL both get the delta as it came. The exceptions:
+//!
+//! - If the object is cached, and is not much larger than the delta, the memtable takes the whole
+//!   merged object. That saves decoding its own entry, and merging a second time.
+//! - In an `lww` keyspace the store drops the values that lose. The WAL then gets their removal,
+//!   too, so that a replay ends with the same object.
+//!
+//! Source: the memtable and commit log of Bigtable (§5.3); Dynamo (§5) leaves this to a pluggable
+//! engine. Shoal differs from an LSM tree in that it merges the memtable into one B-tree, and has
+//! no sorted runs. See docs/design/storage.md#the-visible-object.
 //! Invariant: a memtable's entry contains every change of the object that was logged since the last
 //! freeze, and no change that was not logged.
 

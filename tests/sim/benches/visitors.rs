@@ -12,7 +12,7 @@ fn main() {
         std::env::args().find_map(|argument| argument.parse().ok()).unwrap_or(VISITORS_COUNT);
     println!("{:>10}{:>10}{:>14}{:>15}", "VISITORS", "EXACT", "OBJECT BYTES", "CONTEXT BYTES");
 
-    let mut crowd = Crowd::gather();
+    let mut crowd = Crowd::start();
     for visitor in 1..=count {
         crowd.visit(&Operation::CounterAdd { by: 1 });
         if visitor == count || (visitor >= 100 && visitor == 10_i64.pow(visitor.ilog10())) {

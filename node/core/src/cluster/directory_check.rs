@@ -17,6 +17,18 @@
 //! noted the process, and all other nodes have responded or have taken too long. With regions, it
 //! is a majority of the members in this node's region.
 //!
+//! `confirmation` makes this node's claim, and `witness` responds to the claims of others.
+//! `duplicate_nodes` refuses a second process of a node when it connects.
+//!
+//! # Invariants
+//!
+//! - Until its directory is confirmed, a node serves at most weak and sloppy requests, because it
+//!   may lack acknowledged writes and votes.
+//! - A response contains only durable notes, or a crash of the witness would lose the evidence.
+//! - A noted process is replaced only by one whose directory lists it.
+//! - A process claims and serves nothing before its directory lists it durably. Otherwise its own
+//!   successor would look like an old copy.
+//!
 //! Source: docs/design/membership.md#the-directory-check, which also lists the cases that
 //! are not detected.
 

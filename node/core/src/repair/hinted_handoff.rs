@@ -34,7 +34,7 @@
 //!   handoff* (`pending`), and `feed_jobs` delivers it. If the coordinator does not have the write
 //!   itself, it asks a primary to do so (`notices`).
 //! - A node that drains or leaves does not wait for the target, but passes its hints on to another
-//!   node (`hand_on`).
+//!   node (`pass_hints_on`).
 //! - All deliveries share one rate limit, and each target has a congestion window (`pace`), so that
 //!   a backlog does not crowd out clients. `scheduling` decides when jobs begin.
 //!
@@ -477,7 +477,7 @@ mod tests {
         assert!(handoff.admit(now, (target, partition), None, 100));
         assert!(later(&mut handoff, &mut now).is_empty());
 
-        handoff.hand_on(now, true);
+        handoff.pass_hints_on(now, true);
         let effects = later(&mut handoff, &mut now);
         let [HandoffEffect::ReadHints { job, .. }] = effects[..] else { panic!("{effects:?}") };
 

@@ -69,7 +69,7 @@ pub enum RepairInput {
     PeerDown(NodeId),
     /// The peers that handoff is delivering to. Anti-entropy with them waits, because it would find
     /// the same differences.
-    GivenTo(BTreeSet<NodeId>),
+    ReceivingHandoff(BTreeSet<NodeId>),
     /// The partitions to pull, with the nodes to pull them from; this replaces the earlier set.
     /// `Pulled` reports each pair once. Pairs that were in the earlier set continue, or stay done.
     Wanted { pulls: BTreeSet<(Partition, NodeId)> },

@@ -97,9 +97,12 @@ impl<T: Clone> Replica<T> {
                 let wanted = WantedCopy { have: *have, bytes_max: *bytes_max, footprint };
                 self.read(cx, &key(place), wanted)
             }
-            ReplicaRequest::Validate { place, delta, visitor, must_win, has_read } => {
-                let terms =
-                    WriterTerms { visitor: *visitor, must_win: *must_win, has_read: *has_read };
+            ReplicaRequest::Validate { place, delta, optional_session, must_win, has_read } => {
+                let terms = WriterTerms {
+                    optional_session: *optional_session,
+                    must_win: *must_win,
+                    has_read: *has_read,
+                };
                 self.validate(cx, &key(place), delta, terms)
             }
             ReplicaRequest::Apply { place, delta, cause } => {

@@ -108,7 +108,7 @@ impl Bench {
             ReplicaRequest::Validate {
                 place: place(key),
                 delta,
-                visitor: None,
+                optional_session: None,
                 must_win: false,
                 has_read: false,
             },

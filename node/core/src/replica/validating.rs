@@ -32,7 +32,7 @@ use crate::rules::Rule;
 #[derive(Clone, Copy)]
 pub(super) struct WriterTerms {
     /// The client's session, if it is optional: the client could also write without it.
-    pub(super) visitor: Option<Actor>,
+    pub(super) optional_session: Option<Actor>,
     /// Whether a last-write-wins value is refused if any stored value would hide it.
     pub(super) must_win: bool,
     /// Whether the delta is a patch that is based on a read. Values of another type then count as
@@ -48,7 +48,7 @@ impl<T: Clone> Replica<T> {
         cx: RequestContext<'_, T>,
         key: &RowKey,
         bytes: &mut Bytes,
-        WriterTerms { visitor, must_win, has_read }: WriterTerms,
+        WriterTerms { optional_session, must_win, has_read }: WriterTerms,
     ) -> Result<(), Unserved> {
         // One very busy key must not fill the memtable faster than it can be flushed.
         if self.store.awaits_flush(key) {
@@ -61,7 +61,7 @@ impl<T: Clone> Replica<T> {
 
         // Each session that writes to a key stays in its context for days. A key with too many is
         // *crowded*, and asks further clients to write without their session.
-        if visitor.is_some_and(|session| self.limits.crowds_out(object, session)) {
+        if optional_session.is_some_and(|session| self.limits.crowds_out(object, session)) {
             return Err(Refusal::Request(RequestError::Crowded).into());
         }
 
@@ -70,7 +70,9 @@ impl<T: Clone> Replica<T> {
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         match checks.check_content(object, &delta, must_win) {
             // The context has too many gaps for this session, but a write without one leaves none.
-            Err(Refusal::Request(error)) if visitor.is_some() && error.is_crowding_by_gaps() => {
+            Err(Refusal::Request(error))
+                if optional_session.is_some() && error.is_crowding_by_gaps() =>
+            {
                 return Err(Refusal::Request(RequestError::Crowded).into());
             }
             verdict => verdict?,

@@ -2,8 +2,8 @@
 //! principals of verified tokens, and keyspaces by name.
 //!
 //! Shape: the whole node has one cache, because a proxy sends the requests of any user on any
-//! connection. HTTP tasks read it. The event loop fills it, and empties it when
-//! the metadata has changed.
+//! connection. HTTP tasks read it. The event loop fills it, and empties it when the metadata has
+//! changed.
 //! Source: docs/design/security.md#access.
 //! Invariants: only successes are kept. The event loop still checks each request for expiry and
 //! revocation.

@@ -218,7 +218,7 @@ impl Client {
         loop {
             let Some(running) = self.running.get_mut(&op) else { return };
             let left = running.open.values().filter(|left| **left).count();
-            running.attempts.note_left(u32::try_from(left).unwrap_or(u32::MAX));
+            running.attempts.note_sent(u32::try_from(left).unwrap_or(u32::MAX));
 
             match running.attempts.step(world.now, &mut self.budget) {
                 Step::Start => {

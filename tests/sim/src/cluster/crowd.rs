@@ -45,7 +45,7 @@ pub struct Crowding {
 impl Crowd {
     /// Starts the cluster.
     #[must_use]
-    pub fn gather() -> Self {
+    pub fn start() -> Self {
         let mut sim = quiet(NODES_COUNT, 0);
         let is_ready = |sim: &Sim| {
             (0..NODES_COUNT).all(|node| {

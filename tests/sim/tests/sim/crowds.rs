@@ -10,7 +10,7 @@ fn visitors_count() -> usize {
 
 /// Lets all visitors perform `operations` in turn, and checks the key after that.
 fn stays_small(operations: &[Operation], expected: &View) {
-    let mut crowd = Crowd::gather();
+    let mut crowd = Crowd::start();
     let mut operations = operations.iter().cycle();
     for operation in operations.by_ref().take(visitors_count() / 4) {
         crowd.visit(operation);

@@ -72,11 +72,11 @@ impl Node {
         for effect in effects {
             match effect {
                 decommission::Effect::PassHintsOn(passes_on) => {
-                    self.repairs.handoff.hand_on(cx.now.instant, passes_on)
+                    self.repairs.handoff.pass_hints_on(cx.now.instant, passes_on)
                 }
                 decommission::Effect::Describe => self.announce_self(cx.now, cx.out),
                 decommission::Effect::PutOff(peers) => {
-                    self.notify_repair(cx, RepairInput::GivenTo(peers))
+                    self.notify_repair(cx, RepairInput::ReceivingHandoff(peers))
                 }
             }
         }

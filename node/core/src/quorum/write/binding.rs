@@ -276,7 +276,7 @@ impl Write {
     fn take_delta(&mut self, decoded: &Object, delta: Bytes) {
         self.content.version = Some(WriteVersion::of(decoded));
         self.content.payload =
-            Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
+            Payload::Bound { delta, optional_session: None, must_win: None, has_read: false };
     }
 
     /// Binds the operation at the coordinator, because no primary could; see `hint_authors`. The

@@ -47,7 +47,7 @@ impl Write {
         let must_win = (info.spec.conflict().is_lww() && has_value).then_some(write.must_win);
         let payload = Payload::Bound {
             delta: write.delta,
-            visitor: write.can_fall_back.then_some(session),
+            optional_session: write.can_fall_back.then_some(session),
             must_win,
             has_read: write.has_read,
         };
@@ -74,7 +74,7 @@ impl Write {
         let wanted = validate::Wanted { w: operate.w, quorum: operate.quorum, scope };
         let payload = Payload::Bound {
             delta: object.encode(),
-            visitor: None,
+            optional_session: None,
             must_win: None,
             has_read: true,
         };

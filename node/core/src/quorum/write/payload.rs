@@ -45,7 +45,7 @@ pub(crate) enum Payload {
         delta: Bytes,
         /// The session that has bound the delta, if its client could also write without one. A key
         /// whose context has too many sessions then refuses a new one.
-        visitor: Option<Actor>,
+        optional_session: Option<Actor>,
         /// Set if a session writes a last-write-wins value. If true, the validating replica refuses
         /// the value when a stored one with a later date would hide it.
         must_win: Option<bool>,
@@ -114,13 +114,13 @@ impl Payload {
     pub(crate) fn request(&self, place: &Place, role: WriteRole) -> Option<ReplicaRequest> {
         let place = place.clone();
         match self {
-            Self::Bound { delta, visitor, must_win, has_read } => {
+            Self::Bound { delta, optional_session, must_win, has_read } => {
                 let delta = delta.clone();
                 Some(match role {
                     WriteRole::Bind | WriteRole::Validate => ReplicaRequest::Validate {
                         place,
                         delta,
-                        visitor: *visitor,
+                        optional_session: *optional_session,
                         must_win: *must_win == Some(true),
                         has_read: *has_read,
                     },

@@ -39,7 +39,7 @@ impl Handoff {
 
     /// Sets whether other nodes take over the hints for unreachable targets, because this node
     /// drains or leaves.
-    pub fn hand_on(&mut self, now: Instant, passes_hints_on: bool) {
+    pub fn pass_hints_on(&mut self, now: Instant, passes_hints_on: bool) {
         if self.schedule.passes_hints_on != passes_hints_on {
             self.schedule.passes_hints_on = passes_hints_on;
             self.update_deadline(now);

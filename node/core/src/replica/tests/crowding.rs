@@ -6,7 +6,7 @@ use super::*;
 fn a_session_falls_back_for_the_gaps_of_others_but_not_for_its_own() {
     let session = |number| Actor::session(20_000, number);
     let gaps = |number, count| (1..=count).map(move |n| Dot { actor: session(number), n: 2 * n });
-    let response = |others_count, own_count, visitor| {
+    let response = |others_count, own_count, optional_session| {
         let mut bench = Bench::new();
         let delta = Object::of_context(gaps(1, own_count).collect()).encode();
         bench.request(
@@ -14,7 +14,7 @@ fn a_session_falls_back_for_the_gaps_of_others_but_not_for_its_own() {
             ReplicaRequest::Validate {
                 place: place(1),
                 delta,
-                visitor,
+                optional_session,
                 must_win: false,
                 has_read: false,
             },

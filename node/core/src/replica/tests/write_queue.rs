@@ -39,7 +39,7 @@ fn new(place: Place, bytes: usize) -> ReplicaRequest {
     ReplicaRequest::Validate {
         place,
         delta: field(1, bytes).encode(),
-        visitor: None,
+        optional_session: None,
         must_win: false,
         has_read: false,
     }

@@ -371,7 +371,7 @@ async fn quic_crowd(servers: &Servers) -> (Endpoint, Vec<(Connection, Option<Sen
 struct TcpCrowd(Vec<TcpStream>);
 
 impl TcpCrowd {
-    fn gather(servers: &Servers) -> Self {
+    fn start(servers: &Servers) -> Self {
         Self(
             (0..2 * CROWD_COUNT).map(|_| TcpStream::connect(servers.address(0)).unwrap()).collect(),
         )
@@ -392,7 +392,7 @@ async fn thousands_of_idle_and_slow_connections_do_not_lock_out_other_clients() 
     let servers = server();
     let before = memory_bytes(&servers);
     let (_endpoint, over_udp) = quic_crowd(&servers).await;
-    let mut over_tcp = TcpCrowd::gather(&servers);
+    let mut over_tcp = TcpCrowd::start(&servers);
     let request = b"PUT /v1/data/app/c/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n1";
     for (round, bytes) in request.chunks(8).enumerate() {
         over_tcp.dribble(&servers, bytes);
