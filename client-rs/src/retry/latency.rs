@@ -1,36 +1,48 @@
 //! The usual latency of a kind of request, and from it the time after which one is hedged.
 //!
-//! Shape: an exponentially weighted moving average, as for TCP's round-trip time (RFC 6298).
+//! Shape: the median of the latest responses. A mean would not do. If one of three nodes responds
+//! after 400 ms and the others after 1 ms, four times the mean is over 500 ms. No request to the
+//! slow node would be hedged, so the client would never leave it.
 //! Source: docs/design/requests.md#hedging; Dean and Barroso, "The Tail at Scale" (2013).
 
 use std::time::Duration;
 
-/// The smoothed latency of successful attempts.
+/// The usual latency of successful attempts.
 #[derive(Clone, Debug, Default)]
 pub struct UsualLatency {
-    /// `None` before the first response.
-    average: Option<Duration>,
+    /// The latest samples, as a ring.
+    samples: [Duration; SAMPLES_COUNT],
+    recorded_count: usize,
 }
 
 impl UsualLatency {
     /// Notes how long a successful attempt has taken.
-    pub fn record(&mut self, latency: Duration) {
-        let average = self.average.unwrap_or(latency);
-        self.average = Some((average * (SAMPLES_COUNT - 1) + latency) / SAMPLES_COUNT);
+    pub const fn record(&mut self, latency: Duration) {
+        self.samples[self.recorded_count % SAMPLES_COUNT] = latency;
+        self.recorded_count = self.recorded_count.wrapping_add(1);
     }
 
     /// Returns the time after which a second node gets the request, too.
     #[must_use]
     pub fn hedge_delay(&self) -> Duration {
-        match self.average {
-            Some(average) => (average * LATENCIES_COUNT).max(DELAY_MIN),
+        match self.median() {
+            Some(median) => (median * LATENCIES_COUNT).max(DELAY_MIN),
             None => FIRST_DELAY,
         }
     }
+
+    /// Returns the median, or the lower of two. `None` before the first response.
+    fn median(&self) -> Option<Duration> {
+        let count = self.recorded_count.min(SAMPLES_COUNT);
+        let middle = count.checked_sub(1)? / 2;
+        let mut sorted = self.samples;
+        sorted[..count].sort_unstable();
+        Some(sorted[middle])
+    }
 }
 
-/// The average follows about this many of the latest responses.
-const SAMPLES_COUNT: u32 = 8;
+/// The number of responses that are remembered. More would follow a change of the load later.
+const SAMPLES_COUNT: usize = 8;
 /// A request is hedged after this many usual latencies.
 const LATENCIES_COUNT: u32 = 4;
 /// A healthy node is often this late, for example while it syncs or waits for a processor.
@@ -53,6 +65,16 @@ mod tests {
         for _ in 0..100 {
             usual.record(Duration::from_millis(200));
         }
-        assert!((790..=800).contains(&usual.hedge_delay().as_millis()));
+        assert_eq!(usual.hedge_delay(), Duration::from_millis(800));
+    }
+
+    #[test]
+    fn the_responses_of_one_slow_node_of_three_do_not_raise_the_delay() {
+        let mut usual = UsualLatency::default();
+        usual.record(Duration::from_millis(400));
+        for millis in [1, 1, 400].repeat(10) {
+            usual.record(Duration::from_millis(millis));
+            assert_eq!(usual.hedge_delay(), DELAY_MIN);
+        }
     }
 }
