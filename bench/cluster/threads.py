@@ -55,7 +55,7 @@ def measure(servers, op, seconds):
     """Runs one load. Returns the figures of a line of the table."""
     generators_count = max(1, len(os.sched_getaffinity(0)) // 4)
     load = ["--json", "bench", "--mix", op, "--keys", KEYS, "--filled", "--rounds", 1]
-    load += ["--clients", CLIENTS // generators_count, "--connections", 16, "--warm-up", 0]
+    load += ["--clients", CLIENTS // generators_count, "--connections", 16]
     before = usage_of(servers)
     generators = [servers.begin(*load, "--seconds", seconds) for _ in range(generators_count)]
     phases = [json.loads(generator.communicate()[0]) for generator in generators]
