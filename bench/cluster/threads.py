@@ -110,5 +110,14 @@ def compare(binary, nodes_count, rounds, seconds):
 def threads(binary, rounds=3, seconds=3):
     lines = [line for count in (1, 3) for line in compare(binary, count, rounds, seconds)]
     print(f"with {IO_THREADS} I/O threads")
-    head = ["NODES", "OP", "OPS/S", "/ WITHOUT", "CPU us", "/ WITHOUT", "MAIN THREAD", "WAKE-UPS"]
+    head = [
+        "NODES",
+        "OP",
+        "OPS/S",
+        "OPS/S / WITHOUT",
+        "CPU us",
+        "CPU / WITHOUT",
+        "MAIN THREAD",
+        "WAKE-UPS",
+    ]
     table(head, lines)
