@@ -126,7 +126,8 @@ impl Engine {
         }
     }
 
-    /// Returns the replication class of a keyspace that was looked up before.
+    /// Returns the replication class of a keyspace that was looked up before. A bound operation has
+    /// only the keyspace's id, and needs the class to be routed to a replica of its key.
     pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Option<ReplicationClass> {
         let keyspaces = locked(&self.keyspaces);
         keyspaces.values().find(|known| known.id == keyspace).map(|known| known.spec.class)

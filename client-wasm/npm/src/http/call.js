@@ -22,6 +22,7 @@ export class Call {
   isBackground = false;
 
   constructor(ms, signal) {
+    // One attempt may take a share of this. It does not shrink with the time that is left.
     this.ms = ms;
     this.signal = signal;
     this.deadline = performance.now() + ms;

@@ -4,6 +4,9 @@
 //! replica merges into its own. Merging a delta twice changes nothing, so it can always be sent
 //! again. The *primaries* of a key are the N nodes that are meant to hold it.
 //!
+//! A client without a session sends an operation instead. A node first *binds* it: it gives it a
+//! dot, and so turns it into a delta.
+//!
 //! # The plain write
 //!
 //! With N = 3 and W = 2, and a coordinator on n1:

@@ -30,9 +30,10 @@
 //!
 //! This is Dynamo §4.7, with these differences:
 //!
-//! - Each side has a tree of its own shape, because the bounds of ranges follow from the rows. So
-//!   the nodes do not compare "child 3 with child 3". One sends its hashes, and the other names its
-//!   own ranges that are not among them.
+//! - The bounds of ranges follow from the rows. Where both sides have the same rows, they have the
+//!   same ranges, but a row that only one side has can add a bound. So the nodes do not compare
+//!   "child 3 with child 3". One sends its hashes, and the other names its own ranges that are not
+//!   among them.
 //! - Both sides compare snapshots of about the same moment. Otherwise every write that arrives
 //!   during a walk would look like a difference.
 //! - The transfer of a partition to a new holder is the same walk, against an empty tree.

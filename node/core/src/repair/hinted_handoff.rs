@@ -1,9 +1,9 @@
 //! Hinted handoff: delivers to a node the writes that it missed while it was unreachable.
 //!
 //! A key lives on n1, n2 and n3, and n2 and n3 are down. To get two acks for a sloppy write, the
-//! coordinator sends n3's copy to a fallback, n4, marked "this is for n3". Such a copy is a *hint*,
-//! and n3 is its *target*. n4 stores the hint on disk, apart from its own rows, and acknowledges
-//! it. When n3 is back, n4 sends it the hint, waits until n3 has synced it, and deletes it. This
+//! coordinator sends n2's copy to a fallback, n4, marked "this is for n2". Such a copy is a *hint*,
+//! and n2 is its *target*. n4 stores the hint on disk, apart from its own rows, and acknowledges
+//! it. When n2 is back, n4 sends it the hint, waits until n2 has synced it, and deletes it. This
 //! module is n4's part of that story.
 //!
 //! # A job
@@ -43,8 +43,8 @@
 //! # Invariants
 //!
 //! - A hint is deleted only after its receivers have synced it, because it can be the only copy of
-//!   an acknowledged write. The exception is a hint too large for a frame, which could never be
-//!   sent.
+//!   an acknowledged write. The exceptions are hints that could never be delivered: those that are
+//!   too large for a frame, damaged, or of a dropped keyspace.
 //! - A job deletes only hints that were stored before it read its first page. Later ones may not
 //!   have been sent, and are left for the next job.
 

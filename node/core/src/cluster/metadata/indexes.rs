@@ -59,7 +59,9 @@ pub struct DefinitionId {
     stamp: (u64, Actor),
 }
 
-/// The evidence that takes an index from `IndexStage::Repairing` to `Merged`.
+/// The evidence that takes an index from `IndexStage::Repairing` to `Merged`. An index of a sum or
+/// of several fields can be trusted only after the replicas have merged all earlier writes.
+/// `cluster::index_repair` has the steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum IndexEvidence {
     /// The node refuses the writes of coordinators which do not know the stage.

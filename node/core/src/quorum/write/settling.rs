@@ -6,7 +6,8 @@
 //! this partition from this position of your change feed on". n1 has the data anyway, and delivers
 //! it when n3 can be reached (`repair::hinted_handoff`). The *change feed* of a partition is the
 //! list of its recently changed keys, in the order in which a node has stored the changes
-//! (docs/design/storage.md#change-feed).
+//! (docs/design/storage.md#change-feed). A position in it is a *log sequence number* (lsn), which
+//! the store gives to each change.
 //!
 //! A write that has responded and still waits for acks *lingers*. It costs memory, so a busy
 //! coordinator settles it at once (`OpContext::may_linger`). A replica that was only slow then gets

@@ -1,5 +1,8 @@
 //! The schedule of anti-entropy: which partitions are compared with which peer, and when.
 //!
+//! A node compares all shared partitions with each peer once in every period, and when that peer
+//! returns. Single partitions are compared earlier, on request or after a failure.
+//!
 //! An exchange ends with a *verdict* on each partition: its result, such as "equal now" or "failed"
 //! (`PartitionVerdict`). The verdict decides whether the partition is tried again early.
 //!
