@@ -229,3 +229,40 @@ const OTHER_PURPOSE: &str = "it is neither an access token nor an ID token";
 /// Longest lifetime of a token, in ms. A single token cannot be revoked, only its signing key and
 /// thereby all of the key's tokens.
 const LIFETIME_MS_MAX: u64 = WallTime::DAY_MS;
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use ring::signature::{Ed25519KeyPair, KeyPair as _};
+
+    use super::*;
+
+    fn key_pair(seed: u8) -> (Ed25519KeyPair, PublicKey) {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap();
+        let public = PublicKey::Ed25519(Bytes::copy_from_slice(pair.public_key().as_ref()));
+        (pair, public)
+    }
+
+    #[test]
+    fn the_result_of_another_thread_counts_only_for_the_key_that_it_has_checked() {
+        let (signer, signers_key) = key_pair(1);
+        let (_, other_key) = key_pair(2);
+        let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"EdDSA"}"#);
+        let claims = URL_SAFE_NO_PAD.encode(r#"{"sub":"ada","exp":60}"#);
+        let message = format!("{header}.{claims}");
+        let signature = URL_SAFE_NO_PAD.encode(signer.sign(message.as_bytes()));
+        let text = format!("{message}.{signature}");
+        let is_accepted = |checked: CheckedSignature, key: &PublicKey| {
+            let checked = [checked];
+            let token = Jwt { checked: &checked, ..Jwt::read(&text, WallTime(0)).unwrap() };
+            token.verify::<IgnoredAny>(key).is_ok()
+        };
+        let result = |key: &PublicKey, is_valid| CheckedSignature { key: key.clone(), is_valid };
+
+        // The keys of the other thread are outdated, so the main thread checks its own key.
+        assert!(!is_accepted(result(&signers_key, true), &other_key));
+        assert!(is_accepted(result(&other_key, false), &signers_key));
+        // For the same key, it takes the result without checking again.
+        assert!(!is_accepted(result(&signers_key, false), &signers_key));
+    }
+}
