@@ -1,5 +1,23 @@
-"""The ten goals of docs/reference/benchmarks.md#regions. Each function yields what it measures, the
-figure, and the most that is allowed.
+"""The ten goals for regions. Each function yields what it measures, the figure, and the most that
+is allowed.
+
+1. `local` puts and gets have a p50 and a p99 within 1.5 times those of three nodes alone, also while
+   a region is slow, cut off or returning.
+2. `global`, `each` and conditional updates take at most 1.2 times the round trip that they need, and
+   a conditional create 2.2 times.
+3. In a split, each region takes 200,000 writes and restarts every node. No request fails, and
+   counters are exact.
+4. Values of 20 KB cross to each region at most 1.15 times; 1.5 times after a split, or to a new
+   region.
+5. The p99 of the lag is below 1 s. After ten minutes of split at 1,000 writes a second, all regions
+   are equal within two minutes.
+6. While a region is added, wiped or removed, no read misses an `each` write. Only the wipe loses
+   writes: `local` ones of that region.
+7. After sloppy writes, a drain and a move, no confined data is in a file outside its region, and no
+   copy of it has crossed a link.
+8. With one of three regions lost, consistent keys stay linearizable, and go on within 10 s.
+9. 3,000 simulated histories with regions and all faults pass, and each mutant is caught.
+10. A cluster without regions is within 3 % of the speed of the build before them.
 """
 
 import base64
