@@ -126,7 +126,7 @@ const provider = new Provider(real.url, {
 real.server.on('request', provider.callback());
 
 process.env.SSL_CERT_FILE = join(directory, 'private.pem');
-const cluster = await Cluster.start('--auth', 'on', '--nodes', '1', '--processors', '2');
+const cluster = await Cluster.start('--auth', 'on', '--nodes', '1', '--io-threads', '2');
 after(() => cluster.stop());
 const section = ([name, { url }]) =>
   `[issuer.${name}]\nurl = "${url}"\naudience = "tracker"\ngrants = ["write:docs/user:{user}"]\n`;

@@ -365,16 +365,13 @@ async fn a_batch_writes_documents_and_one_that_is_put_back_keeps_later_additions
     let mut batch = client.batch();
     batch.put(&one, &json!({ "id": u64::MAX, "votes": 1 })).unwrap();
     batch
-        .patch(
-            &other,
-            Patch::new().put("id", &(u64::MAX - 1)).put("to", &json!({ "city": "Turin" })),
-        )
+        .patch(&other, Patch::new().put("id", u64::MAX - 1).put("to", json!({ "city": "Turin" })))
         .unwrap();
     assert!(batch.patch(&other, Patch::new().add("a..b", 1).add("c", 1)).is_err());
     for response in batch.send().await.unwrap() {
         drop(response.unwrap());
     }
-    other.patch(Patch::new().put("to.zip", &7)).await.unwrap();
+    other.patch(Patch::new().put("to.zip", 7)).await.unwrap();
     assert_eq!(
         other.get::<Value>().await.unwrap().unwrap()["to"],
         json!({ "city": "Turin", "zip": 7 })

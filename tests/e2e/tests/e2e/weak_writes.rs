@@ -12,7 +12,7 @@ async fn weak_and_sloppy_writes_replace_what_one_replica_has_alone_and_in_batche
     let client = cluster.client().await.unwrap();
     let changes = [
         (
-            Patch::new().put("n", &50).into_operation().unwrap(),
+            Patch::new().put("n", 50).into_operation().unwrap(),
             Some(json!({ "n": 50, "a": [1, 2] })),
         ),
         (Patch::new().remove("n").into_operation().unwrap(), Some(json!({ "a": [1, 2] }))),

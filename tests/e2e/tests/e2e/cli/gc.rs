@@ -18,7 +18,7 @@ fn one_node_with_short_days_does_not_hurry_the_calendar() {
 
 #[test]
 fn a_node_is_awaited_until_it_is_removed_and_then_sets_its_files_aside_for_an_export() {
-    let mut servers = Servers::start_with(3, &[("SHOAL_DAY_MS", "2000"), ("SHOAL_STORES", "2")]);
+    let mut servers = Servers::start_with(3, &[("SHOAL_DAY_MS", "2000")]);
     servers.until_held_by(&[0, 1, 2]);
     servers.run(2, &["keyspace", "create", "app", "--conflict", "siblings"]).ok();
     servers.run(2, &["put", "app/c/deleted", "111", "--w", "3"]).ok();
@@ -48,7 +48,7 @@ fn a_node_is_awaited_until_it_is_removed_and_then_sets_its_files_aside_for_an_ex
 
     servers.start_again(2);
     let status = servers
-        .until_says(2, &["status"], |status| status["metrics"]["set_aside_directories"] == 2);
+        .until_says(2, &["status"], |status| status["metrics"]["set_aside_directories"] == 1);
     let warnings = status["warnings"].to_string();
     let directory = warnings.split([' ', ':']).find(|word| word.ends_with("set-aside-1")).unwrap();
     servers.run(0, &["store", "export", directory, "other"]).fails("not_found", 3);
@@ -59,5 +59,5 @@ fn a_node_is_awaited_until_it_is_removed_and_then_sets_its_files_aside_for_an_ex
     assert_eq!(["deleted", "weak"].map(|key| values.matches(key).count()), [0, 6], "{values}");
 
     std::fs::remove_dir_all(directory).unwrap();
-    servers.until_says(2, &["status"], |status| status["metrics"]["set_aside_directories"] == 1);
+    servers.until_says(2, &["status"], |status| status["metrics"]["set_aside_directories"] == 0);
 }

@@ -160,7 +160,7 @@ async fn write_and_read(app: &Keyspace, client: &Client) {
 async fn patch_and_find(app: &Keyspace) {
     let todos = app.collection("todos").unwrap();
     let milk = todos.document("milk").unwrap().level(Level::Each);
-    milk.patch(Patch::new().put("due", &12).add("votes", 1)).await.unwrap();
+    milk.patch(Patch::new().put("due", 12).add("votes", 1)).await.unwrap();
     let found = todos.find().lt("due", 20).order("due").level(Level::Global).page().await.unwrap();
     assert_eq!(found.rows.len(), 1);
 }
