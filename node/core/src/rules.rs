@@ -200,6 +200,8 @@ pub enum Rule {
     /// One lookup covers only partitions that have the same replicas, and a node refuses it unless
     /// it holds them all.
     EachPartitionHasQuorum,
+    /// If a lookup has one list for each node, each partition is in the lists of a read quorum.
+    QuorumOfNodesListsEachPartition,
     /// The matches that one replica finds in a range count only if the others have the same digest
     /// of it.
     RangesAreCompared,
@@ -356,7 +358,7 @@ impl Rule {
     ];
 
     /// The rules of queries.
-    pub const QUERIES: [Self; 14] = [
+    pub const QUERIES: [Self; 15] = [
         Self::QuorumNamesKeys,
         Self::CaughtUpNamesKeys,
         Self::NamedKeysAreRead,
@@ -366,6 +368,7 @@ impl Rule {
         Self::PageWaitsForAllLists,
         Self::CursorHasKey,
         Self::EachPartitionHasQuorum,
+        Self::QuorumOfNodesListsEachPartition,
         Self::RangesAreCompared,
         Self::WritesEndWithRepair,
         Self::EarlierWritesAreRepaired,

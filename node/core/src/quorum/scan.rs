@@ -177,7 +177,7 @@ impl ScanPages {
     }
 
     pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
-        self.walk.woken(cx.cluster);
+        self.walk.woken(cx.cluster, &self.selection);
         self.advance(cx)
     }
 

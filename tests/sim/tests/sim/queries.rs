@@ -330,9 +330,39 @@ fn an_index_of_a_keyspace_names_the_rows_of_all_nodes() -> bool {
     page.count == 40
 }
 
+/// One of six nodes has missed all writes. It coordinates, and so lists all of its partitions.
+fn an_index_of_a_keyspace_names_the_rows_that_one_node_lacks() -> bool {
+    let mut stage = Stage::new(6);
+    let keyspace = stage.create_as("app", USUAL);
+    stage.create_index("app", IndexSpec { collection: "".into(), across: true, ..index(&["a"]) });
+    for node in 0..6 {
+        stage.act(Act::Hush(node, Talk::Repair));
+    }
+    let outdated = (0..6).min_by_key(|node| stage.id(*node)).unwrap();
+    let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let operation = Operation::AddSibling { value: Value::json(r#"{"a":1}"#) };
+    let delta = bind(&operation, &mint, &Object::default()).unwrap().encode();
+    for key in 0..24 {
+        // The nodes that are not replicas of the key refuse it.
+        for node in (0..6).filter(|node| *node != outdated) {
+            let place = Stage::place(keyspace, key);
+            let apply =
+                ReplicaRequest::Apply { place, delta: delta.clone(), cause: ApplyCause::Write };
+            stage.request_as(outdated, node, PeerRequest::Replica(apply));
+        }
+    }
+
+    let query = QueryForm::parse(r#"{"where": {"a": 1}}"#).unwrap().query;
+    let find = Find { scan: Scan::new(keyspace, ScanScope::Keyspace, 100), query, count: false };
+    let response = stage.send(outdated, DataRequest::Find(Box::new(find)));
+    let Ok(ClientResponse::Page(page)) = response else { panic!("{response:?}") };
+    page.count == 24
+}
+
 scripts! {
     a_filter_counts_only_where_digests_are_equal: a_filter_sees_what_its_replica_has_missed needs RangesAreCompared;
     each_partition_of_a_lookup_has_its_quorum: an_index_of_a_keyspace_names_the_rows_of_all_nodes needs EachPartitionHasQuorum;
+    a_quorum_of_nodes_lists_each_partition: an_index_of_a_keyspace_names_the_rows_that_one_node_lacks needs QuorumOfNodesListsEachPartition;
     a_write_ends_with_a_blocking_read_repair: a_combination_of_two_writes_is_found needs WritesEndWithRepair;
     a_relay_repairs_its_region: a_combination_with_a_relayed_write_is_found needs RelaysEndWithRepair;
     a_query_across_regions_uses_no_compound_index: a_combination_of_two_regions_is_found needs MergedIndexesServeOneRegion;

@@ -38,6 +38,8 @@ struct Cluster {
     remote_bytes: usize,
     /// Requests of the last page for its lists.
     requests_count: usize,
+    /// The lookups in these requests.
+    lookups_count: usize,
     /// Round trips of the last page.
     rounds_count: usize,
 }
@@ -67,6 +69,7 @@ impl Cluster {
             quarantined: Vec::new(),
             remote_bytes: 0,
             requests_count: 0,
+            lookups_count: 0,
             moved_bytes,
             rounds_count,
         }
@@ -140,6 +143,7 @@ impl Cluster {
         self.moved_bytes = 0;
         self.remote_bytes = 0;
         self.requests_count = 0;
+        self.lookups_count = 0;
         self.rounds_count = 0;
         loop {
             let mut requests: Vec<OutgoingRequest<u8>> = Vec::new();
@@ -159,6 +163,11 @@ impl Cluster {
                 self.moved_bytes += response.shown_bytes();
                 self.remote_bytes += if sent.to.0 == 1 { 0 } else { response.shown_bytes() };
                 self.requests_count += usize::from(sent.request.place().is_none());
+                if let PeerResponse::Batch(lists) = &response {
+                    self.lookups_count += lists.len();
+                } else if matches!(sent.request, ReplicaRequest::Lookup(_)) {
+                    self.lookups_count += 1;
+                }
                 responses.push((sent.request_id, response));
             }
             if !responses.is_empty() {

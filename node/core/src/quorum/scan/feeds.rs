@@ -15,6 +15,7 @@ use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::index::IndexEntry;
 use shoal_protocol::peer::{PeerResponse, RangeSummary, Refusal};
 use shoal_protocol::sorted::SortedMap;
+use smallvec::smallvec;
 
 use super::copies::Content;
 use super::lists::List;
@@ -111,6 +112,12 @@ impl Feeds {
         selection: &Selection,
         plan: &QueryPlan,
     ) {
+        if let Some(reader) = self.list.reader {
+            self.tally = Tally::new(vec![(smallvec![reader], 1)]);
+            self.candidates = vec![reader];
+            return;
+        }
+
         let breaks = |rule: Rule| plan.has_index() && rule.is_broken();
         let r = if breaks(Rule::QuorumNamesKeys) { Some(1) } else { selection.scan.r };
         // A layout that is newer than the request can have fewer replicas than `r`.

@@ -2,10 +2,11 @@
 //!
 //! A *list* is a sorted sequence that the walk reads from a quorum. The rows of each partition are
 //! a list, and so is each row that a query names. An index has one list for all partitions with the
-//! same replicas, which saves requests.
+//! same replicas, which saves requests. On 24 nodes that still gives about 200 lists, so the walk
+//! first tries one list for each node (`Grouping`).
 //!
-//! Invariant: the partitions of a list have the same replicas in each active layout, so a quorum of
-//! the list is a quorum of each partition.
+//! Invariant: a quorum of the replicas of each partition lists it. Either the partitions of a list
+//! have the same replicas in each active layout, or each partition is in the lists of a quorum.
 //! Source: docs/design/queries.md#across-a-keyspace.
 
 use std::collections::BTreeMap;
@@ -33,6 +34,22 @@ pub(super) struct List {
     pub(super) further: Vec<u16>,
     /// Which index of the plan, or which named key.
     source: usize,
+    /// The only node that is asked, if the list is one of `Grouping::Node`.
+    pub(super) reader: Option<NodeId>,
+}
+
+/// Which partitions share a list of an index. A walk begins with the first way, and moves to the
+/// next one if a list fails.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Grouping {
+    /// All that are read from one node. No other node can stand in for such a list.
+    #[default]
+    Node,
+    /// All with the same replicas. Any quorum of these can serve the list.
+    ReplicaSet,
+    /// None. A replica refuses a list if it cannot serve one of its partitions, but each partition
+    /// may still have a quorum of its own.
+    Partition,
 }
 
 /// How much one response of a replica may contain, and in which form.
@@ -48,15 +65,17 @@ pub(super) struct Portion {
 }
 
 impl QueryPlan {
-    /// Returns the lists that the walk merges. If it `is_split`, each has one partition.
+    /// Returns the lists that the walk merges. For `Grouping::Node`, they are those of
+    /// `ReplicaSet`, which `by_node` regroups.
     pub(super) fn lists(
         &self,
         selection: &Selection,
         cluster: ClusterView<'_>,
-        is_split: bool,
+        grouping: Grouping,
     ) -> Vec<List> {
         let class = selection.info.spec.class;
-        let single = |partition, source| List { partition, further: Vec::new(), source };
+        let single =
+            |partition, source| List { partition, further: Vec::new(), source, reader: None };
         if let Some((collection, keys)) = selection.named_keys().filter(|_| !self.has_index()) {
             let lists = keys.iter().enumerate().map(|(source, key)| {
                 let place = Place {
@@ -75,7 +94,7 @@ impl QueryPlan {
         if !self.has_index() {
             return lists.collect();
         }
-        let lists: Vec<List> = if is_split || lists.len() == 1 {
+        let lists: Vec<List> = if grouping == Grouping::Partition || lists.len() == 1 {
             lists.collect()
         } else {
             by_replicas(cluster, selection.scope(), lists)
@@ -161,6 +180,30 @@ fn by_replicas(
             first.further.push(list.partition.index);
         } else {
             joined.insert(replicas.clone(), list);
+        }
+    }
+    joined.into_values().collect()
+}
+
+/// Regroups the lists of an index, each with the quorum of replicas that would be asked for it, into
+/// one list for each of these nodes.
+///
+/// That is sound because the entries of replicas are only united, and never compared: each key that
+/// any of them names gets a quorum read.
+pub(super) fn by_node<'a>(
+    lists: impl Iterator<Item = (&'a List, impl Iterator<Item = NodeId>)>,
+) -> Vec<List> {
+    let readers_max =
+        if Rule::QuorumOfNodesListsEachPartition.is_broken() { 1 } else { usize::MAX };
+    let mut joined = BTreeMap::<(usize, NodeId), List>::new();
+    for (list, quorum) in lists {
+        for node in quorum.take(readers_max) {
+            if let Some(own) = joined.get_mut(&(list.source, node)) {
+                own.further.push(list.partition.index);
+                own.further.extend_from_slice(&list.further);
+            } else {
+                joined.insert((list.source, node), List { reader: Some(node), ..list.clone() });
+            }
         }
     }
     joined.into_values().collect()

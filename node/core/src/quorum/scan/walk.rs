@@ -23,7 +23,7 @@ use shoal_storage::invariants::Violation;
 
 use super::copies::{Content, EXAMINED_PAGES_MAX, RowCopies};
 use super::feeds::{Feed, FeedState, Feeds};
-use super::lists::Portion;
+use super::lists::{Grouping, Portion, by_node};
 use super::plan::QueryPlan;
 use super::selection::{Position, Selection};
 use super::{EXAMINED_ROWS_MAX, STEP_WEIGHT_MAX};
@@ -80,9 +80,7 @@ struct Progress {
     lacks_wild_keys: bool,
     /// The error of a list that cannot reach its quorum.
     shortage: Option<RequestError>,
-    /// Whether each partition seeks its quorum by itself, because replicas have refused a list of
-    /// several.
-    is_split: bool,
+    grouping: Grouping,
     has_ended: bool,
 }
 
@@ -177,8 +175,7 @@ impl ListWalk {
     /// Makes the lists, which are read from the last position on. Responses for earlier ones are
     /// ignored.
     fn begin(&mut self, cluster: ClusterView<'_>, selection: &Selection) {
-        let lists = self.plan.lists(selection, cluster, self.progress.is_split).into_iter();
-        self.lists = lists.map(|list| Feeds::new(cluster, selection, &self.plan, list)).collect();
+        self.lists = self.make_lists(cluster, selection);
         self.states =
             ListStates { changed: (0..self.lists.len()).collect(), ..ListStates::default() };
         self.requests.clear();
@@ -197,6 +194,37 @@ impl ListWalk {
         }
     }
 
+    fn make_lists(&self, cluster: ClusterView<'_>, selection: &Selection) -> Vec<Feeds> {
+        let feeds_of = |list| Feeds::new(cluster, selection, &self.plan, list);
+        let lists = self.plan.lists(selection, cluster, self.progress.grouping);
+        let mut lists: Vec<Feeds> = lists.into_iter().map(feeds_of).collect();
+        if !self.plan.has_index() || self.progress.grouping != Grouping::Node {
+            return lists;
+        }
+
+        // Choose the replicas of each list as usual. A list without a quorum must stay as it is,
+        // to report that.
+        if !lists.iter_mut().all(|list| list.fill_quorum(cluster)) {
+            return lists;
+        }
+        let regrouped = by_node(lists.iter().map(|list| (&list.list, list.feeds.keys().copied())));
+        // In one collection, or on three nodes, there is only one set of replicas anyway.
+        if regrouped.len() >= lists.len() {
+            return lists;
+        }
+        regrouped.into_iter().map(feeds_of).collect()
+    }
+
+    /// Goes on from the last position with other lists.
+    fn regroup(&mut self, cluster: ClusterView<'_>, selection: &Selection, grouping: Grouping) {
+        self.progress.grouping = grouping;
+        self.begin(cluster, selection);
+    }
+
+    fn is_grouped_by_node(&self) -> bool {
+        self.lists.first().is_some_and(|list| list.list.reader.is_some())
+    }
+
     /// Finds the heads of the lists that have changed, or marks them as blocked. Returns the
     /// failure of a list that has no quorum.
     fn find_heads(&mut self, cluster: ClusterView<'_>, selection: &Selection) -> Option<Next> {
@@ -204,11 +232,12 @@ impl ListWalk {
             let list = &mut self.lists[at];
             let has_head = list.settle(selection);
             if !list.comparison.has_ended && !list.fill_quorum(cluster) && !has_head {
-                // A replica refuses a list if it cannot serve one of its partitions. Each partition
-                // may still have a quorum of its own, so start again with a list for each.
+                if list.list.reader.is_some() {
+                    self.regroup(cluster, selection, Grouping::ReplicaSet);
+                    continue;
+                }
                 if list.lacks_partition && !list.list.further.is_empty() {
-                    self.progress.is_split = true;
-                    self.begin(cluster, selection);
+                    self.regroup(cluster, selection, Grouping::Partition);
                     continue;
                 }
                 self.progress.shortage = Some(list.unavailable(cluster, |_| true));
@@ -245,8 +274,13 @@ impl ListWalk {
         };
         list.taken_count += count;
         list.taken_bytes += bytes;
-        progress.taken_count += count;
-        progress.taken_bytes += bytes;
+        // Several lists can have the same entry, such as those of two nodes. It counts once.
+        let is_repeated =
+            matches!(&next, Next::Row(row) if row.before.as_ref() == Some(&row.position));
+        if !is_repeated {
+            progress.taken_count += count;
+            progress.taken_bytes += bytes;
+        }
         self.states.changed.push(at);
         next
     }
@@ -365,7 +399,10 @@ impl ListWalk {
         list: &Feeds,
         wanted: usize,
     ) -> Portion {
-        let rows = 1 + (2 * wanted).div_ceil(self.lists.len()) + 3 * list.taken_count;
+        // With a list for each node, an entry is usually in two of them.
+        let copies_count = if self.is_grouped_by_node() { 2 } else { 1 };
+        let rows =
+            1 + (2 * copies_count * wanted).div_ceil(self.lists.len()) + 3 * list.taken_count;
         let rows = list.comparison.gap().map_or(rows, |gap| gap.rows_max.min(rows));
         let pool = cx.response_bytes_max as u64 / 2;
         // One pool of bytes is divided evenly, and a second one by what each list has given.
@@ -449,7 +486,7 @@ impl ListWalk {
 
     /// Repeats the requests that were refused because of a differing view, and reads further
     /// replicas if some are slow.
-    pub(super) fn woken(&mut self, cluster: ClusterView<'_>) {
+    pub(super) fn woken(&mut self, cluster: ClusterView<'_>, selection: &Selection) {
         let now = cluster.now.instant;
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.behind.clear();
@@ -459,11 +496,27 @@ impl ListWalk {
             }
         }
         if self.hedge_at.take_if(|at| *at <= now).is_some() {
+            self.hedge(cluster, selection);
+        }
+        self.states.changed.extend(&self.states.blocked);
+    }
+
+    /// Reads one more replica of each list that holds up the merge.
+    fn hedge(&mut self, cluster: ClusterView<'_>, selection: &Selection) {
+        if !self.is_grouped_by_node() {
             for at in &self.states.blocked {
                 self.lists[*at].add_feed(cluster, Feed::is_ready);
             }
+            return;
         }
-        self.states.changed.extend(&self.states.blocked);
+
+        // The new lists prefer the same replicas, so they would wait for the slow node again. They
+        // begin with one more replica.
+        self.regroup(cluster, selection, Grouping::ReplicaSet);
+        for list in &mut self.lists {
+            list.fill_quorum(cluster);
+            list.add_feed(cluster, Feed::is_ready);
+        }
     }
 
     /// Adds the quorums of newly active layouts. After a new horizon, rows that are not merged yet
@@ -472,7 +525,8 @@ impl ListWalk {
         let is_outdated =
             std::mem::replace(&mut self.horizon, cluster.calendar.horizon) != self.horizon;
         // The partitions of a list may no longer have the same replicas.
-        if self.lists.iter().any(|list| !list.list.further.is_empty()) {
+        if self.is_grouped_by_node() || self.lists.iter().any(|list| !list.list.further.is_empty())
+        {
             return self.begin(cluster, selection);
         }
         for list in &mut self.lists {

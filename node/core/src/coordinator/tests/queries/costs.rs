@@ -105,6 +105,46 @@ fn in_and_or_ask_each_node_once_and_examine_only_their_rows() {
     }
 }
 
+/// Returns a `table` with an index of `n`, on 24 nodes.
+fn table_on_many_nodes(count: usize) -> Cluster {
+    let mut cluster = table(count);
+    cluster.index("n", true);
+    let ids = (1..=24).map(NodeId);
+    let nodes = ids.clone().map(|id| (id, NodeRole::active("z"))).collect();
+    let stores = ids.clone().map(|id| (id, StoreMark::first(Actor::incarnation(id.0)))).collect();
+    cluster.scene.rings = Rings::new(&[Layout::new(Intent::of(nodes), stores)], None).unwrap();
+    cluster.scene.alive = ids.collect();
+    cluster
+}
+
+#[test]
+fn a_lookup_across_a_keyspace_takes_one_list_from_each_node() {
+    let mut cluster = table_on_many_nodes(1_000);
+    assert_eq!(keys(&cluster.pages(across(r#"{"where":{"n":500}}"#))), [500]);
+    assert!(cluster.lookups_count <= 24, "{} lists", cluster.lookups_count);
+
+    // Two nodes name each of these rows, but the index is still selective.
+    let few = across(r#"{"where":{"n":{"lt":900}},"order":"__key__","limit":1000}"#);
+    let page = cluster.page(&few).unwrap();
+    assert_eq!((page.count, page.examined, page.index.as_deref()), (900, 900, Some("n")));
+}
+
+#[test]
+fn a_lookup_goes_on_with_other_replicas_if_a_node_is_silent_or_refuses() {
+    let faults: [fn(&mut Cluster); 3] = [
+        |cluster| cluster.silent = Some(2),
+        |cluster| cluster.building = vec![2],
+        |cluster| cluster.quarantined = (1..=24).map(|node| (node, 10 * node as u16)).collect(),
+    ];
+    for fault in faults {
+        let mut cluster = table_on_many_nodes(300);
+        fault(&mut cluster);
+        let pages = cluster.pages(across(r#"{"order":"n","limit":200}"#));
+        assert!(pages.iter().all(|page| page.index.is_some()));
+        assert_eq!(keys(&pages), Vec::from_iter(0..300));
+    }
+}
+
 #[test]
 fn an_index_serves_while_each_node_refuses_another_partition() {
     let mut cluster = table(300);
