@@ -276,7 +276,8 @@ pub enum RequestError {
         if *.is_building { "it is still being built, see" } else { "create one" }
     )]
     NeedsIndex {
-        /// The command that creates the index, or else shows its progress.
+        /// The shell command that creates the index, or else shows its progress. For the branches
+        /// of `or`, it can be several commands with `&&` between them.
         command: String,
         /// Whether the index exists, and too few replicas have built it.
         is_building: bool,

@@ -220,7 +220,8 @@ impl PeerLookup {
         bounds.map(IndexEntry::bytes_count).chain(rest).sum()
     }
 
-    /// Returns the most bytes that the entries of the page can have, without its wild rows.
+    /// Returns the most bytes that the entries of the page can have, without its wild rows. Only
+    /// several terms of nearly the largest size in each entry can exceed that.
     #[must_use]
     pub fn entries_bytes_max(&self) -> usize {
         let entry_bytes = TERM_KEY_BYTES_MAX + COLLECTION_BYTES_MAX + KEY_BYTES_MAX;
@@ -281,6 +282,9 @@ impl IndexPage {
 pub const INDEXES_COUNT_MAX: usize = 8;
 /// Most paths of an index. Each can add `TERM_KEY_BYTES_MAX` to an entry.
 pub const INDEX_PATHS_MAX: usize = 4;
+/// Most ranges into which `in` on leading fields may divide a lookup. Guess. Each costs a search in
+/// every partition, so more make lookups slower; with fewer, more queries could not use the index.
+pub const COMBINATIONS_MAX: usize = 100;
 /// Most wild rows that a replica names.
 pub const WILD_COUNT_MAX: usize = 1_000;
 /// Most collections of a subtree that a lookup searches in one partition. A subtree of 10,000 has

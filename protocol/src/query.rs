@@ -32,7 +32,7 @@ pub use select::SELECT_PATHS_MAX;
 pub use term::{TERM_KEY_BYTES_MAX, Term, TermKey};
 
 use crate::error::RequestError;
-use crate::index::INDEX_PATHS_MAX;
+use crate::index::{COMBINATIONS_MAX, INDEX_PATHS_MAX};
 use crate::object::{Conflict, Object};
 use crate::time::WallTime;
 use field::TermSource;
@@ -195,17 +195,45 @@ impl Query {
         })
     }
 
-    /// Returns the paths of the index that serves the query best: the fields with `eq`, then the
-    /// order field.
+    /// Returns the paths of the indexes that serve the query best. Usually that is one index: the
+    /// fields with `eq` or `in`, then the order field. If only the branches of `or` have such
+    /// fields, each branch needs its own.
     #[must_use]
-    pub fn index_paths(&self) -> Vec<FieldPath> {
+    pub fn best_indexes(&self) -> Vec<Vec<FieldPath>> {
+        let common = self.best_index();
+        if common.len() > 1 || self.or.is_empty() {
+            return vec![common];
+        }
+
+        let mut indexes = Vec::new();
+        for branch in self.branches() {
+            let own = branch.best_index();
+            // This branch would walk the whole order anyway.
+            if own == common {
+                return vec![common];
+            }
+            if !indexes.contains(&own) {
+                indexes.push(own);
+            }
+        }
+        if indexes.len() <= BRANCH_INDEXES_MAX { indexes } else { vec![common] }
+    }
+
+    /// Returns the paths of the best index for the conditions outside of `or`.
+    fn best_index(&self) -> Vec<FieldPath> {
         let order = self.order_path();
-        let equal = self.paths().filter(|path| {
-            !path.is_key()
-                && order != Some(*path)
-                && self.tests(path).any(|test| matches!(test, Test::Eq(_)))
-        });
-        equal.take(INDEX_PATHS_MAX - 1).chain(order).cloned().collect()
+        let mut paths = Vec::new();
+        let mut combinations_count = 1;
+        for path in self.paths().filter(|path| !path.is_key() && order != Some(*path)) {
+            let is_listed = self.tests(path).any(|test| matches!(test, Test::Eq(_) | Test::In(_)));
+            let with_path = combinations_count * self.ranges(path).len();
+            if is_listed && with_path <= COMBINATIONS_MAX && paths.len() + 1 < INDEX_PATHS_MAX {
+                paths.push(path.clone());
+                combinations_count = with_path;
+            }
+        }
+        paths.extend(order.cloned());
+        paths
     }
 
     /// Returns the field that sorts the results: `order`, or else the only field with range
@@ -439,6 +467,9 @@ pub const CONDITIONS_MAX: usize = 16;
 pub const OR_CONDITIONS_MAX: usize = 32;
 /// Most values of an `in`, and of all branches of an `or`. Each is a range of its own in an index.
 pub const CHOICES_MAX: usize = 100;
+/// Most indexes that are suggested for the branches of one query: half of those that a keyspace may
+/// have.
+const BRANCH_INDEXES_MAX: usize = 4;
 /// Longest text in a condition, in bytes. Guess: longer than the names and URLs that people look
 /// up. A larger value makes queries larger and comparisons slower. A smaller one forces more
 /// lookups to use `prefix`.

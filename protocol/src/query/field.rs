@@ -55,7 +55,8 @@ impl IndexTerms {
     }
 
     /// Does the same for the fields of an index. With several, each combination of their terms
-    /// gives one key: theirs in a row.
+    /// gives one key: theirs in a row. The keys end before the first field that has no term, so that
+    /// a lookup by the fields before it finds the row, too.
     #[must_use]
     pub fn of_fields(object: &Object, paths: &[FieldPath]) -> Self {
         if let [path] = paths {
@@ -65,6 +66,9 @@ impl IndexTerms {
         for path in paths {
             let Self::Terms(mut keys) = Self::of(object, path) else { return Self::Wild };
             keys.retain(|key| *key != TermKey::SUMMED);
+            if keys.is_empty() {
+                break;
+            }
             if combined.len() * keys.len() > INDEX_TERMS_MAX {
                 return Self::Wild;
             }
@@ -73,6 +77,8 @@ impl IndexTerms {
                 .flat_map(|head| keys.iter().map(move |key| [&head.0[..], &key.0[..]]));
             combined = pairs.map(|pair| TermKey(pair.concat().into())).collect();
         }
+        // A row without the first field has no entry.
+        combined.retain(|key| *key != TermKey::NONE);
         Self::Terms(combined)
     }
 

@@ -183,7 +183,7 @@ fn a_sum_counts_one_of_two_siblings() {
 fn the_best_index_has_the_equal_fields_and_then_the_order() {
     let json =
         r#"{"where": {"at": {"gt": 1}, "a\\,b": 1, "__key__": "k", "c": {"ne": 1}, "d\\\\": 2}}"#;
-    let paths = QueryForm::parse(json).unwrap().query.index_paths();
+    let [paths] = QueryForm::parse(json).unwrap().query.best_indexes().try_into().unwrap();
     assert_eq!(FieldPath::join(&paths), r"a\,b,d\\,at");
     assert_eq!(FieldPath::parse_list(&FieldPath::join(&paths)), Ok(paths));
 }

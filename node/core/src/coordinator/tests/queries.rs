@@ -364,10 +364,23 @@ fn too_many_rows_to_sort_need_an_index_but_can_be_counted() {
 
 #[test]
 fn all_plans_give_the_same_rows() {
-    let clusters = &mut [&[][..], &["a"], &["b"], &["a", "b"], &["a,b", "b,a"]].map(|paths| {
+    let clusters = &mut [
+        &[][..],
+        &["a"],
+        &["b"],
+        &["a", "b"],
+        &["a,b"],
+        &["a,b", "b,a"],
+        &["a,c", "c,b"],
+        &["a,b", "c,b"],
+    ]
+    .map(|paths| {
         let mut cluster = Cluster::small();
         for n in 0..40 {
-            cluster.put("c", n, format!(r#"{{"a":[{},{}],"b":{}}}"#, n % 7, n % 5, n % 3));
+            // Some rows lack `b` or `c`, and so the later field of a compound index.
+            let b = if n % 8 == 3 { String::new() } else { format!(r#","b":{}"#, n % 3) };
+            let c = if n % 6 == 1 { String::new() } else { format!(r#","c":{}"#, n % 4) };
+            cluster.put("c", n, format!(r#"{{"a":[{},{}]{b}{c}}}"#, n % 7, n % 5));
         }
         for path in paths.iter() {
             cluster.index(path, false);
@@ -386,6 +399,8 @@ fn all_plans_give_the_same_rows() {
         r#""a":{"lt":4},"b":{"ge":1}"#,
         r#""a":{"in":[]}"#,
         r#""or":[{"a":3},{"b":1}]"#,
+        r#""or":[{"a":3},{"c":{"in":[0,1]}}]"#,
+        r#""or":[{"a":3,"b":{"gt":0}},{"c":2}]"#,
         r#""b":{"ne":0},"or":[{"a":{"gt":4}},{"a":{"in":[1,5]}}]"#,
     ] {
         for order in ["null", r#""a""#, r#""b""#] {
@@ -407,6 +422,96 @@ fn all_plans_give_the_same_rows() {
                 expected.len(),
                 "{query:?}"
             );
+        }
+    }
+}
+
+/// Returns 3,000 messages between 100 users, too many to sort. Every tenth one has no date.
+fn messages(indexes: &[&str]) -> Cluster {
+    let mut cluster = Cluster::small();
+    for n in 0..3_000 {
+        let at = if n % 1_000 < 100 { String::new() } else { format!(r#","at":{n}"#) };
+        cluster.put(
+            "c",
+            n,
+            format!(r#"{{"from":{},"to":{},"n":{n}{at}}}"#, n % 100, (n + 1) % 100),
+        );
+    }
+    for paths in indexes {
+        cluster.index(paths, false);
+    }
+    cluster
+}
+
+const INBOX: &str =
+    r#"{"where":{"or":[{"from":7},{"to":7}]},"order":"at","reverse":true,"limit":4}"#;
+
+#[test]
+fn the_first_field_of_a_compound_index_finds_the_rows_that_lack_the_second() {
+    let mut cluster = messages(&["from,at"]);
+    for json in
+        [r#"{"where":{"from":7},"limit":99}"#, r#"{"where":{"from":7},"order":"n","limit":99}"#]
+    {
+        let pages = cluster.pages(find(json));
+        assert_eq!(keys(&pages), Vec::from_iter((7..3_000).step_by(100)), "{json}");
+        assert_eq!((pages[0].examined, pages[0].index.as_deref()), (30, Some("from,at")), "{json}");
+    }
+}
+
+#[test]
+fn the_branches_of_or_are_merged_in_their_common_order() {
+    let page = messages(&["at", "from,at", "to,at"]).page(&find(INBOX)).unwrap();
+    assert_eq!((page.examined, page.index.as_deref()), (4, Some("from,at,to,at")));
+    assert_eq!(keys(&[page]), [2_907, 2_906, 2_807, 2_806]);
+}
+
+#[test]
+fn the_suggested_indexes_serve_the_conditions_and_the_order() {
+    for (json, suggested) in [
+        (INBOX, &["from,at", "to,at"][..]),
+        (r#"{"where":{"from":{"in":[7,8]}},"order":"at","limit":4}"#, &["from,at"]),
+        (r#"{"where":{"to":8,"or":[{"from":7},{"n":1}]},"order":"at","limit":4}"#, &["to,at"]),
+        (r#"{"where":{"or":[{"from":7},{"n":{"ne":1}}]},"order":"at","limit":4}"#, &["at"]),
+    ] {
+        let commands: Vec<_> =
+            suggested.iter().map(|paths| format!("shoal index create app/c {paths}")).collect();
+        let needs = RequestError::NeedsIndex { command: commands.join(" && "), is_building: false };
+        assert_eq!(messages(&[]).page(&find(json)), Err(needs), "{json}");
+        assert_eq!(messages(suggested).page(&find(json)).unwrap().examined, 4, "{json}");
+    }
+}
+
+#[test]
+fn a_bound_that_all_rows_meet_changes_neither_the_rows_nor_whether_a_query_succeeds() {
+    let index_sets: Vec<&[&str]> = vec![
+        &[],
+        &["at"],
+        &["from"],
+        &["from,at"],
+        &["at,from"],
+        &["from,n"],
+        &["from,to,at"],
+        &["from,at", "to"],
+        &["from,at", "to,at"],
+        &["from,at,n", "to,at,n"],
+    ];
+    for indexes in shoal_testkit::tier::sample("sets of indexes", 3, index_sets) {
+        let mut cluster = messages(indexes);
+        for conditions in [
+            r#""n":{"ne":1}"#,
+            r#""from":7"#,
+            r#""from":7,"to":8"#,
+            r#""from":{"in":[7,8]}"#,
+            r#""from":{"lt":50}"#,
+            r#""or":[{"from":7},{"to":7}]"#,
+            r#""or":[{"from":7},{"to":{"gt":97}}]"#,
+            r#""or":[{"from":7},{"at":{"lt":200}}]"#,
+        ] {
+            let [without, with] = ["", r#","at":{"ge":0}"#].map(|bound| {
+                let json = format!(r#"{{"where":{{{conditions}{bound}}},"order":"at"}}"#);
+                cluster.page(&find(&json)).map(|page| keys(&[page]))
+            });
+            assert_eq!(without, with, "{indexes:?} {conditions}");
         }
     }
 }

@@ -21,7 +21,7 @@ use shoal_protocol::query::TermRange;
 use shoal_protocol::time::WallTime;
 
 use super::keys::successor;
-use super::plan::{QueryPlan, is_one_term};
+use super::plan::{IndexAccess, QueryPlan, is_one_term};
 use super::selection::{Position, Selection};
 use crate::quorum::{ClusterView, Scope};
 use crate::rules::Rule;
@@ -124,7 +124,7 @@ impl QueryPlan {
 
         let range = |(prefix, terms): (&Bytes, &TermRange)| {
             let mut prefix = prefix.clone();
-            let (mut from, mut to) = bounds(selection, terms);
+            let (mut from, mut to) = bounds(selection, access, terms);
             // In the order of keys each range has one term, which the replicas leave out.
             if self.by_key && self.is_ordered {
                 prefix = [&prefix[..], &terms.from[..]].concat().into();
@@ -211,9 +211,13 @@ pub(super) fn by_node<'a>(
 
 /// Returns the first entry of a range, and the first one beyond it. If the range has one term, both
 /// begin with that, and the range of keys narrows them.
-fn bounds(selection: &Selection, range: &TermRange) -> (IndexEntry, IndexEntry) {
+fn bounds(
+    selection: &Selection,
+    access: &IndexAccess,
+    range: &TermRange,
+) -> (IndexEntry, IndexEntry) {
     let first = |term: Bytes| IndexEntry { term, ..IndexEntry::default() };
-    if !is_one_term(range) {
+    if access.has_unused_fields() || !is_one_term(range) {
         return (first(range.from.clone()), first(range.to.clone()));
     }
     if let Some(root) = selection.scan.scope.root() {

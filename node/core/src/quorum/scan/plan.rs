@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use shoal_protocol::access::{Right, Rights};
-use shoal_protocol::index::Index;
+use shoal_protocol::index::{COMBINATIONS_MAX, Index};
 use shoal_protocol::query::{FieldPath, Query, TermKey, TermRange};
 
 use super::EXAMINED_ROWS_MAX;
@@ -35,8 +35,11 @@ pub(super) struct QueryPlan {
 #[derive(Clone, Debug)]
 pub(super) struct IndexAccess {
     pub(super) index: Index,
-    /// The keys of the terms of all fields but the last, for each of their combinations.
+    /// How many of the index's fields are used, from the first one on.
+    fields_count: usize,
+    /// The keys of the terms of all used fields but the last, for each of their combinations.
     pub(super) prefixes: Vec<Bytes>,
+    /// The terms of the last used field.
     pub(super) ranges: Vec<TermRange>,
 }
 
@@ -67,7 +70,8 @@ impl QueryPlan {
             usable.iter().filter_map(|index| Self::by_index(selection, index)).collect();
         plans.extend(Self::by_branches(selection, &usable));
         plans.sort_by_key(|plan| {
-            (!plan.is_ordered, Reverse(plan.paths().len()), !plan.ranges().all(is_one_term))
+            let is_by_values = plan.indexes.iter().all(IndexAccess::has_single_terms);
+            (!plan.is_ordered, Reverse(plan.fields_count()), !is_by_values)
         });
 
         // The `full` plans are those that need no selective index. One that must sort all its rows
@@ -105,33 +109,42 @@ impl QueryPlan {
 
     /// Returns the plan for one index; `None` if it serves neither a condition nor the order.
     fn by_index(selection: &Selection, index: &Index) -> Option<Self> {
-        let has_order = selection.query.order_path() == index.spec.paths.last();
-        let access = IndexAccess::of(&selection.query, index)
-            .filter(|access| has_order || access.has_condition())?;
+        let access = IndexAccess::of(&selection.query, index)?;
+        let has_order = access.is_sorted_by(selection.query.order_path());
         let by_key = Self::by_rows(selection).by_key && !(has_order && selection.after.is_none());
-        let is_ordered = if by_key { access.ranges.iter().all(is_one_term) } else { has_order };
+        let is_ordered = if by_key { access.has_single_terms() } else { has_order };
         Some(Self { indexes: vec![access], by_key, is_ordered, probe_max: None })
     }
 
     /// Returns the union of an index for each branch of `or`; `None` if a branch has none.
     fn by_branches(selection: &Selection, usable: &[&Index]) -> Option<Self> {
-        let mut plan = Self::by_rows(selection);
+        let order = selection.query.order_path();
+        let by_key = Self::by_rows(selection).by_key;
+        let mut plan = Self { indexes: Vec::new(), by_key, is_ordered: true, probe_max: None };
         for (own, branch) in selection.query.or.iter().zip(selection.query.branches()) {
-            let tested = usable
+            let tests = |path: &FieldPath| own.iter().any(|each| each.path == *path);
+            let is_ordered = |access: &IndexAccess| {
+                if by_key {
+                    return access.has_single_terms();
+                }
+                // If the branch tests an array that also gives the order, the element that meets
+                // the test need not be the one that gives the row its position.
+                access.is_sorted_by(order) && !order.is_some_and(tests)
+            };
+
+            let best = usable
                 .iter()
-                .filter(|index| own.iter().any(|each| index.spec.paths.contains(&each.path)));
-            let all = tested
                 .filter_map(|index| IndexAccess::of(&branch, index))
-                .filter(IndexAccess::has_condition);
-            let best = all.min_by_key(|access| {
-                (!access.ranges.iter().all(is_one_term), access.index.spec.paths.len() == 1)
-            })?;
-            plan.is_ordered &= best.ranges.iter().all(is_one_term);
-            match plan
-                .indexes
-                .iter_mut()
-                .find(|same| same.index.id == best.index.id && same.prefixes == best.prefixes)
-            {
+                .filter(|access| access.has_condition() && access.paths().iter().any(tests))
+                .min_by_key(|access| {
+                    (!is_ordered(access), Reverse(access.fields_count), !access.has_single_terms())
+                })?;
+            plan.is_ordered &= is_ordered(&best);
+            match plan.indexes.iter_mut().find(|same| {
+                same.index.id == best.index.id
+                    && same.fields_count == best.fields_count
+                    && same.prefixes == best.prefixes
+            }) {
                 Some(same) => same.ranges.extend(best.ranges),
                 None => plan.indexes.push(best),
             }
@@ -150,23 +163,35 @@ impl QueryPlan {
         self.has_index().then(|| Vec::from_iter(names).join(","))
     }
 
-    /// Returns the fields of the index; none for a union of several.
+    /// Returns the used fields of the index; none for a union of several.
     fn paths(&self) -> &[FieldPath] {
-        if let [access] = &self.indexes[..] { &access.index.spec.paths } else { &[] }
+        if let [access] = &self.indexes[..] { access.paths() } else { &[] }
     }
 
-    fn ranges(&self) -> impl Iterator<Item = &TermRange> {
-        self.indexes.iter().flat_map(|access| &access.ranges)
+    /// Returns how many fields are used of each index, at least.
+    fn fields_count(&self) -> usize {
+        self.indexes.iter().map(|access| access.fields_count).min().unwrap_or(0)
     }
 }
 
 impl IndexAccess {
-    /// Returns the part of an index that a query reads; `None` unless the query lists the values of
-    /// all fields but the last. A compound index is then an index of that field.
+    /// Returns the part of an index that a query reads, by as many of its fields as possible;
+    /// `None` if the query neither compares its first field nor sorts by it.
     fn of(query: &Query, index: &Index) -> Option<Self> {
-        let (last, equal) = index.spec.paths.split_last()?;
-        let mut prefixes = vec![Bytes::new()];
+        (1..=index.spec.paths.len()).rev().find_map(|count| Self::of_first(query, index, count))
+    }
+
+    /// Does the same for the first fields of an index. The query must list the values of all but
+    /// the last of them. The index then acts as one of that field.
+    fn of_first(query: &Query, index: &Index, fields_count: usize) -> Option<Self> {
+        let (last, equal) = index.spec.paths[..fields_count].split_last()?;
         let ranges = query.ranges(last);
+        // The ranges hold only rows that have a term in this field, so the query must need one.
+        if ranges == [TermRange::ALL] && query.order_path() != Some(last) {
+            return None;
+        }
+
+        let mut prefixes = vec![Bytes::new()];
         for path in equal {
             let terms = query.ranges(path);
             let ranges_count = prefixes.len() * terms.len() * ranges.len().max(1);
@@ -180,12 +205,33 @@ impl IndexAccess {
                 .flat_map(|head| terms.iter().map(move |term| [&head[..], &term.from[..]]));
             prefixes = pairs.map(|pair| Bytes::from(pair.concat())).collect();
         }
-        Some(Self { index: index.clone(), prefixes, ranges })
+        Some(Self { index: index.clone(), fields_count, prefixes, ranges })
+    }
+
+    /// Returns the fields that are used.
+    fn paths(&self) -> &[FieldPath] {
+        &self.index.spec.paths[..self.fields_count]
+    }
+
+    /// Returns whether the index has further fields. Their terms follow those of `ranges` in each
+    /// entry, and order the rows that are equal in the used fields. No query wants that order.
+    pub(super) fn has_unused_fields(&self) -> bool {
+        self.fields_count < self.index.spec.paths.len()
+    }
+
+    /// Returns whether the entries come in the order of this field, and then of their keys.
+    fn is_sorted_by(&self, order: Option<&FieldPath>) -> bool {
+        !self.has_unused_fields() && order == self.paths().last()
+    }
+
+    /// Returns whether the entries of each range have one term, and so come in the order of keys.
+    fn has_single_terms(&self) -> bool {
+        !self.has_unused_fields() && self.ranges.iter().all(is_one_term)
     }
 
     /// Returns whether a comparison narrows the entries.
     fn has_condition(&self) -> bool {
-        self.ranges != [TermRange::ALL]
+        self.fields_count > 1 || self.ranges != [TermRange::ALL]
     }
 }
 
@@ -207,6 +253,3 @@ pub(super) fn is_one_term(range: &TermRange) -> bool {
 /// milliseconds. With fewer, more queries would walk the index of their order; with more, each page
 /// could read and sort more rows.
 const SELECTIVE_COUNT_MAX: usize = 1_000;
-/// Most ranges into which `in` on leading fields may divide a lookup. Guess. Each costs a search in
-/// every partition, so more make lookups slower; with fewer, more queries could not use the index.
-const COMBINATIONS_MAX: usize = 100;

@@ -229,12 +229,14 @@ impl Selection {
         cluster: ClusterView<'_>,
         obstacle: IndexObstacle,
     ) -> RequestError {
-        let mut paths = self.query.index_paths();
-        if self.spans_regions(cluster) {
-            paths.retain(|path| Some(path) == self.query.order_path());
-        }
+        // Compound indexes do not serve queries of several regions.
+        let wanted = if self.spans_regions(cluster) {
+            vec![Vec::from_iter(self.query.order_path().cloned())]
+        } else {
+            self.query.best_indexes()
+        };
         let would_serve = |Index { spec, .. }: &Index| {
-            spec.paths == paths
+            wanted.contains(&spec.paths)
                 && self.top_collection().map_or(spec.across, |collection| spec.covers(collection))
         };
         if self
@@ -254,20 +256,28 @@ impl Selection {
                 [reason, if self.scan.scope.root().is_some() { wide } else { "" }].concat();
             return RequestError::BadQuery { place: "order".into(), reason };
         }
-        let is_building = obstacle == IndexObstacle::Building;
+        if obstacle == IndexObstacle::Building {
+            let command = format!("shoal index list {}", self.info.name);
+            return RequestError::NeedsIndex { command, is_building: true };
+        }
+        // Creating an index that exists already does no harm.
+        let commands: Vec<String> = wanted.iter().map(|paths| self.create_command(paths)).collect();
+        RequestError::NeedsIndex { command: commands.join(" && "), is_building: false }
+    }
+
+    /// Returns the command that creates an index for the scope.
+    fn create_command(&self, paths: &[FieldPath]) -> String {
         let keyspace = &self.info.name;
-        let path = quoted(FieldPath::join(&paths));
-        let command = match self.top_collection() {
-            _ if is_building => format!("shoal index list {keyspace}"),
+        let paths = quoted(FieldPath::join(paths));
+        match self.top_collection() {
             Some(collection) if collection.is_empty() => {
-                format!("shoal index create {keyspace} {path}")
+                format!("shoal index create {keyspace} {paths}")
             }
             Some(collection) => {
-                format!("shoal index create {keyspace}/{} {path}", encode_part(collection))
+                format!("shoal index create {keyspace}/{} {paths}", encode_part(collection))
             }
-            None => format!("shoal index create {keyspace} {path} --across"),
-        };
-        RequestError::NeedsIndex { command, is_building }
+            None => format!("shoal index create {keyspace} {paths} --across"),
+        }
     }
 }
 
