@@ -29,6 +29,24 @@ pub struct HotCollection {
     pub share: f64,
 }
 
+/// The requests for a key or collection in the last complete window.
+#[derive(Debug)]
+pub(crate) struct RecentLoad {
+    pub(crate) spot: HotCollection,
+    count: u64,
+}
+
+impl RecentLoad {
+    /// Returns whether it has more than one in `divisor` of this node's requests. As many
+    /// coordinators are taken to share its load, which must not be small in total.
+    pub(crate) fn exceeds_one_in(&self, divisor: usize) -> bool {
+        // Smaller shares have no counter.
+        let divisor = divisor.min(COUNTERS_COUNT);
+        self.spot.share * divisor as f64 > 1.0
+            && self.count * divisor as u64 >= BUSY_PER_S_MIN * WINDOW_S
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct HotCollections {
     counters: Vec<Counter>,
@@ -62,10 +80,9 @@ impl<T: Copy> Coordinator<T> {
         self.hot.hottest()
     }
 
-    /// Returns the keys and collections that get so many of the requests at present that the status
-    /// warns.
-    pub(crate) fn hot_spots(&self, now: Instant) -> Vec<HotCollection> {
-        self.hot.hot_spots(now)
+    /// Returns the keys and collections that have had requests in the last complete window.
+    pub(crate) fn busiest(&self, now: Instant) -> Vec<RecentLoad> {
+        self.hot.busiest(now)
     }
 }
 
@@ -151,15 +168,14 @@ impl HotCollections {
         shown.map(|(count, one)| one.report(count, self.requests_count)).collect()
     }
 
-    /// Returns the collections that had many requests in the last complete window, and more than a
-    /// third of all.
-    pub(super) fn hot_spots(&self, now: Instant) -> Vec<HotCollection> {
+    fn busiest(&self, now: Instant) -> Vec<RecentLoad> {
         let last = |counts: WindowCounts| counts.at(WindowCounts::one(now).index).previous;
         let all_count = last(self.recent);
         let counts = self.counters.iter().map(|one| (last(one.recent), one));
-        let hot =
-            counts.filter(|(count, _)| *count >= HOT_PER_S_MIN * WINDOW_S && 3 * count > all_count);
-        hot.map(|(count, one)| one.report(count, all_count)).collect()
+        counts
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, one)| RecentLoad { spot: one.report(count, all_count), count })
+            .collect()
     }
 
     /// Removes and returns the smallest counter, if all are in use.
@@ -172,9 +188,9 @@ impl HotCollections {
 /// The time over which the rate of a hot spot is measured. Guess. With a shorter one, bursts would
 /// cause warnings; with a longer one, warnings would come later.
 const WINDOW_S: u64 = 10;
-/// The lowest rate of a hot spot at one coordinator. Guess. A lower one would warn of harmless keys
-/// on a quiet cluster; a higher one could miss a key whose load many coordinators share.
-const HOT_PER_S_MIN: u64 = 100;
+/// The lowest rate of a hot spot, summed over the coordinators that share its load. Guess. A lower
+/// one would warn of harmless keys on a quiet cluster; a higher one would warn too late.
+const BUSY_PER_S_MIN: u64 = 300;
 /// Each request searches all counters, which takes at most a microsecond. A collection with more
 /// than 3 % of the requests is always found.
 const COUNTERS_COUNT: usize = 32;
@@ -218,7 +234,7 @@ mod tests {
     #[test]
     fn a_key_is_a_hot_spot_only_while_it_has_many_requests_and_a_large_share() {
         let at = |window| Instant(0) + std::time::Duration::from_secs(window * WINDOW_S);
-        let spots = |requests_count: u32, every, window| {
+        let spots = |requests_count: u32, every, window, divisor| {
             let mut hot = HotCollections::default();
             for i in 0..requests_count {
                 let other = i.to_be_bytes();
@@ -229,12 +245,18 @@ mod tests {
                     if i.is_multiple_of(every) { b"star" } else { &other },
                 );
             }
-            hot.hot_spots(at(window))
+            let mut loads = hot.busiest(at(window));
+            loads.retain(|load| load.exceeds_one_in(divisor));
+            loads
         };
-        assert_eq!(spots(2_000, 2, 6)[0].key.as_deref(), Some(&b"star"[..]));
-        assert!(
-            [spots(2_000, 2, 7), spots(1_800, 2, 6), spots(9_000, 4, 6)].iter().all(Vec::is_empty)
-        );
+        assert_eq!(spots(2_000, 2, 6, 3)[0].spot.key.as_deref(), Some(&b"star"[..]));
+        assert!(spots(2_000, 2, 7, 3).is_empty(), "the load has ended");
+        assert!(spots(1_800, 2, 6, 3).is_empty(), "the load is small");
+        assert!(spots(9_000, 4, 6, 3).is_empty(), "the share is small");
+
+        // Among 24 coordinators, a twentieth is too much.
+        assert_eq!(spots(4_000, 20, 6, 24).len(), 1);
+        assert!(spots(4_000, 25, 6, 24).is_empty());
     }
 
     #[test]

@@ -4,12 +4,12 @@
 
 use std::cmp::Reverse;
 
-use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::id::Partition;
+use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::time::Instant;
 use shoal_storage::SizedCollection;
 
 use super::{Audience, ReportView};
+use crate::coordinator::HotCollection;
 
 impl<T: Copy> ReportView<'_, T> {
     /// Returns the largest collections in descending order, with the names of their keyspaces.
@@ -53,19 +53,41 @@ impl<T: Copy> ReportView<'_, T> {
         now: Instant,
         audience: Audience,
     ) -> impl Iterator<Item = String> {
-        self.coordinator.hot_spots(now).into_iter().filter_map(move |hot| {
-            let info = self.view.metadata.keyspace_by_id(hot.keyspace)?;
-            let any = Partition { class: info.spec.class, index: 0 };
-            let subject = match &hot.key {
-                Some(key) => subject("key", &info.name, key, audience),
+        self.coordinator.busiest(now).into_iter().filter_map(move |busy| {
+            let info = self.view.metadata.keyspace_by_id(busy.spot.keyspace)?;
+            let HotCollection { keyspace, collection, key, .. } = busy.spot.clone();
+            let place = Place { keyspace, collection, key: key.clone().unwrap_or_default() };
+            let nodes = self.view.rings?.target().preference(place.partition(info.spec.class));
+
+            // If clients spread their requests evenly, each coordinator sees a collection's true
+            // share. It is too large from one in N on, for N nodes and three replicas.
+            let all_count = nodes.primaries.len() + nodes.fallbacks.len();
+            let mut divisor = 3 * all_count / nodes.primaries.len().max(1);
+            // The Rust client sends them straight to the replicas, so these see a larger share.
+            if nodes.primaries.contains(&self.view.own.node) {
+                divisor = 3;
+            }
+            if !busy.exceeds_one_in(divisor) {
+                return None;
+            }
+
+            let (subject, remedy) = match &key {
+                Some(key) => (
+                    subject("key", &info.name, key, audience),
+                    "cache it, or spread its content over several keys",
+                ),
                 // Without fallbacks, every node is a replica of the collection, so splitting it
                 // would not spread the load.
-                None if self.view.rings?.target().preference(any).fallbacks.is_empty() => return None,
-                None => subject("collection", &info.name, &hot.collection, audience),
+                None if nodes.fallbacks.is_empty() => return None,
+                None => (
+                    subject("collection", &info.name, &place.collection, audience),
+                    "split it into several collections by a hash of the key, such as `NAME:0` to `NAME:15`, \
+                     or use the layout `key`",
+                ),
             };
             Some(format!(
-                "{subject} is hot: it gets over a third of a node's requests, and only its replicas can serve them; \
-                 cache it or split it (docs/runbooks/growing.md#a-key-or-collection-is-hot)"
+                "{subject} is hot: it gets too large a share of the requests for a cluster of this size, and only its \
+                 replicas can serve them; {remedy} (docs/runbooks/growing.md#a-key-or-collection-is-hot)"
             ))
         })
     }
