@@ -217,7 +217,13 @@ fn run(connect: Connect, command: Command, out: &mut Output) -> Result<(), Failu
         clap_complete::generate(shell, &mut Cli::command(), "shoal", &mut script);
         return out.bytes(&script);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    // Only these commands move so much data that one thread could not serve their connections.
+    let mut builder = if matches!(command, Command::Backup(_) | Command::Restore(_)) {
+        tokio::runtime::Builder::new_multi_thread()
+    } else {
+        tokio::runtime::Builder::new_current_thread()
+    };
+    let runtime = builder.enable_all().build()?;
     let done = runtime.block_on(dispatch(&connect, command, out));
     runtime.block_on(shoal_client::close_all_connections());
     // A blocked read of standard input cannot be cancelled, so the process does not wait for it.

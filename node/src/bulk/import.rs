@@ -254,8 +254,7 @@ pub(crate) struct Import<'a> {
     pub(crate) source: String,
     /// Added to that number, if the input is a part of a longer one.
     pub(crate) lines_before: u64,
-    /// Number of chunks that are applied concurrently.
-    pub(crate) in_flight: usize,
+
     /// The collection for records without one.
     collection: Option<Bytes>,
     is_strict: bool,
@@ -279,7 +278,7 @@ impl<'a> Import<'a> {
             bar: ProgressBar::hidden(),
             source: String::new(),
             lines_before: 0,
-            in_flight: IN_FLIGHT,
+
             collection: None,
             is_strict: false,
             form: LineForm::RECORDS,
@@ -357,7 +356,7 @@ impl<'a> Import<'a> {
             // Wait until this chunk may start. If it shares a key with a running one, that one must
             // end first, so that the lines of a key are applied in order. At the end of the input,
             // all must end.
-            while must_wait(&keys_in_flight, &chunk, is_last, self.in_flight)
+            while must_wait(&keys_in_flight, &chunk, is_last, IN_FLIGHT)
                 && let Some(outcomes) = applying.next().await
             {
                 keys_in_flight.pop_front();
@@ -540,7 +539,7 @@ const CHUNK_LINES: usize = 100;
 /// A chunk is closed after this many bytes; even with the longest line it fits into a frame of 16
 /// MiB.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Number of chunks that `shoal import` applies concurrently.
+/// Number of chunks that one import applies concurrently.
 const IN_FLIGHT: usize = 4;
 /// The longest time that the import retries without a response from the cluster.
 const RETRY_FOR: Duration = Duration::from_secs(60);

@@ -9,9 +9,10 @@ mod transactions;
 
 use std::pin::pin;
 use std::slice;
+use std::sync::Arc;
 
 use futures_util::future::{Either, select};
-use futures_util::{StreamExt, TryStreamExt, stream};
+
 use shoal_client::{Client, Keyspace, KeyspaceInfo, RequestError};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::id::PARTITIONS_COUNT;
@@ -20,6 +21,7 @@ use shoal_server::json::reports::is_weak;
 use tokio::sync::Mutex;
 
 use super::catalog::{BackupSummary, Catalog};
+use super::jobs::{self, Jobs};
 use super::lock::{RepositoryLock, STALE_AFTER};
 use super::manifest::{Manifest, SavedKeyspace};
 use super::partition::{AwaitedNodes, KeyspaceBackup, ReadLimits};
@@ -45,8 +47,9 @@ pub(crate) struct Args {
     /// choice.
     #[arg(long = "keyspace", value_name = "NAME", value_parser = name)]
     keyspaces: Vec<KeyspaceName>,
-    /// Partitions to read at a time.
-    #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..))]
+    /// Partitions to read at a time, each on a thread of its own [default: the processors, from 4 to
+    /// 32].
+    #[arg(long, value_name = "COUNT", default_value_t = jobs::default_count(), hide_default_value = true, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,
     /// The least number of replicas to read [default: the keyspace's].
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
@@ -63,7 +66,7 @@ pub(crate) struct Args {
 struct RunningBackup<'a> {
     args: &'a Args,
     client: &'a Client,
-    writer: Mutex<BackupWriter<'a>>,
+    writer: Arc<Mutex<BackupWriter>>,
     awaited_nodes: AwaitedNodes,
 }
 
@@ -81,7 +84,7 @@ pub(super) struct FullSchedule {
 pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
     let repository = args.location.open().await?;
-    let lock = RepositoryLock::take(&repository, STALE_AFTER).await?;
+    let lock = Arc::new(RepositoryLock::take(&repository, STALE_AFTER).await?);
     let created =
         match select(pin!(args.create(&client, &repository, &lock)), pin!(stop_ordered())).await {
             Either::Left((created, _)) => created,
@@ -121,7 +124,7 @@ impl Args {
         &self,
         client: &Client,
         repository: &Repository,
-        lock: &RepositoryLock,
+        lock: &Arc<RepositoryLock>,
     ) -> Result<Manifest, Failure> {
         let began_at = client.time();
         let status = client.status().await?;
@@ -143,9 +146,9 @@ impl Args {
             );
         }
 
-        let writer = Mutex::new(
-            BackupWriter::begin(repository, lock, manifest, self.part_bytes.into()).await?,
-        );
+        let writer =
+            BackupWriter::begin(repository, lock, manifest, self.part_bytes.into()).await?;
+        let writer = Arc::new(Mutex::new(writer));
         let backup =
             RunningBackup { args: self, client, writer, awaited_nodes: AwaitedNodes::default() };
         for info in &chosen {
@@ -155,7 +158,7 @@ impl Args {
         if !self.allow_partial_transactions {
             transactions::complete(&backup, &chosen).await?;
         }
-        backup.writer.into_inner().publish(client.time()).await
+        backup.writer.lock().await.publish(client.time()).await
     }
 
     /// Returns the keyspaces to save, sorted by name.
@@ -191,20 +194,17 @@ impl RunningBackup<'_> {
         let r = args.r.filter(|_| !info.spec.kind.has_votes());
         let frame_bytes = FRAME_BYTES.min(args.part_bytes as usize);
         self.in_keyspace(info, async |keyspace| {
-            let bar = progress::bytes(None).with_message(format!("of {}", info.name));
-            let limits = ReadLimits::new(args.jobs.into());
-            let backup = KeyspaceBackup {
+            let backup = Arc::new(KeyspaceBackup {
                 keyspace,
                 r,
                 frame_bytes,
-                limits,
-                writer,
-                awaited_nodes,
-                bar: &bar,
-            };
-            let saves = stream::iter(partitions.iter().copied()).map(|index| backup.save(index));
-            let saved = saves.buffer_unordered(jobs).try_collect::<()>().await;
-            bar.finish_and_clear();
+                limits: ReadLimits::new(args.jobs.into()),
+                writer: Arc::clone(writer),
+                awaited_nodes: Arc::clone(awaited_nodes),
+                bar: progress::bytes(Some(0)).with_message(format!("of {}", info.name)),
+            });
+            let saved = save_partitions(&backup, partitions, jobs).await;
+            backup.bar.finish_and_clear();
             saved
         })
         .await
@@ -240,6 +240,28 @@ impl RunningBackup<'_> {
             result => result,
         }
     }
+}
+
+async fn save_partitions(
+    backup: &Arc<KeyspaceBackup>,
+    partitions: &[u16],
+    jobs_max: usize,
+) -> Result<(), Failure> {
+    let mut jobs = Jobs::new();
+    let mut waiting = partitions.iter().copied();
+    for saved_count in 1..=partitions.len() as u64 {
+        for index in waiting.by_ref().take(jobs_max - jobs.len()) {
+            let backup = Arc::clone(backup);
+            jobs.start(async move || backup.save(index).await);
+        }
+        jobs.next().await?;
+
+        // The size of the keyspace is not known. For the remaining time, assume that the other
+        // partitions are as large as those so far, and that the running ones are half done.
+        let halves_count = 2 * saved_count + jobs.len() as u64;
+        backup.bar.set_length(backup.bar.position() * 2 * partitions.len() as u64 / halves_count);
+    }
+    Ok(())
 }
 
 impl FullSchedule {

@@ -55,13 +55,14 @@ impl RepositoryLock {
         repository.get(path).await?.map(drop).ok_or_else(lost)
     }
 
-    pub(super) async fn release(self, repository: &Repository) {
+    pub(super) async fn release(&self, repository: &Repository) {
         match self {
-            Self::Directory(file) => drop(file),
+            // The end of the process would release it, too.
+            Self::Directory(file) => _ = file.unlock(),
             Self::Remote { path, renewing } => {
                 renewing.abort();
                 // A file that stays becomes stale.
-                let _ = repository.delete(&path).await;
+                let _ = repository.delete(path).await;
             }
         }
     }

@@ -214,7 +214,7 @@ fn stored_bytes(run: &StoredRun) -> u64 {
 
 /// Bytes of lines in a batch. The progress of an interrupted restore is valid only for the same
 /// size.
-pub(super) const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 16 << 20 };
+pub(super) const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 4 << 20 };
 /// Runs of changes that are merged at a time.
 const FAN_IN: usize = if cfg!(test) { 3 } else { 64 };
 /// Bytes of one chunk of each run together, and the least for one request.

@@ -9,9 +9,9 @@
 //! Invariant: each replica in a stored position took part in all reads before it. A replica that
 //! fails is dropped from the position, and only a scan of the whole partition adds one.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::mem::take;
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -25,7 +25,6 @@ use shoal_protocol::id::NodeId;
 use shoal_server::json::record;
 use tokio::sync::{Mutex, Semaphore};
 
-use super::repository::in_thread;
 use super::writer::{BackupWriter, PartitionProgress, RunKind, compress};
 use crate::bulk::import::is_transient;
 use crate::bulk::whole_scan::{WholeScan, is_saved, name_of};
@@ -34,15 +33,15 @@ use crate::terminal::failure::Failure;
 use crate::terminal::output::note;
 
 /// What the partitions of one keyspace share.
-pub(super) struct KeyspaceBackup<'a, 'w> {
+pub(super) struct KeyspaceBackup {
     pub(super) keyspace: Keyspace,
     pub(super) r: Option<u8>,
     /// Bytes of lines after which a frame ends.
     pub(super) frame_bytes: usize,
     pub(super) limits: ReadLimits,
-    pub(super) writer: &'a Mutex<BackupWriter<'w>>,
-    pub(super) awaited_nodes: &'a AwaitedNodes,
-    pub(super) bar: &'a ProgressBar,
+    pub(super) writer: Arc<Mutex<BackupWriter>>,
+    pub(super) awaited_nodes: AwaitedNodes,
+    pub(super) bar: ProgressBar,
 }
 
 /// Bounds the load of the last passes, which work on more partitions than `--jobs`.
@@ -61,10 +60,10 @@ impl ReadLimits {
 }
 
 /// When the backup first waited for each node.
-pub(super) type AwaitedNodes = RefCell<BTreeMap<NodeId, Instant>>;
+pub(super) type AwaitedNodes = Arc<std::sync::Mutex<BTreeMap<NodeId, Instant>>>;
 
-struct PartitionBackup<'a, 'w> {
-    shared: &'a KeyspaceBackup<'a, 'w>,
+struct PartitionBackup<'a> {
+    shared: &'a KeyspaceBackup,
     index: u16,
     reader: PartitionReader,
     /// The position that the current run will reach. Reads are pinned to its replicas.
@@ -82,7 +81,7 @@ struct Retries {
     pinned_count: u32,
 }
 
-impl KeyspaceBackup<'_, '_> {
+impl KeyspaceBackup {
     /// Saves all writes to a partition that are acknowledged by now, also if an interrupted backup
     /// has begun with it.
     pub(super) async fn save(&self, index: u16) -> Result<(), Failure> {
@@ -108,7 +107,7 @@ impl KeyspaceBackup<'_, '_> {
     }
 }
 
-impl PartitionBackup<'_, '_> {
+impl PartitionBackup<'_> {
     async fn save_whole(&mut self) -> Result<(), Failure> {
         let shared = self.shared;
         let _permit = shared.limits.scans.acquire().await;
@@ -234,7 +233,8 @@ impl PartitionBackup<'_, '_> {
         let is_awaited = |node| {
             self.shared
                 .awaited_nodes
-                .borrow_mut()
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
                 .entry(node)
                 .or_insert_with_key(begin_waiting)
                 .elapsed()
@@ -335,7 +335,7 @@ impl PartitionBackup<'_, '_> {
         let mut progress = PartitionProgress { position, ..take(&mut self.progress) };
         progress.counts.bytes = lines.len() as u64;
         if !lines.is_empty() {
-            progress.frame = in_thread(move || compress(&lines)).await?;
+            progress.frame = compress(&lines)?;
         }
         self.shared.bar.inc(progress.counts.bytes);
         self.shared.writer.lock().await.add(self.index, progress).await

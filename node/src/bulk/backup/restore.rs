@@ -21,6 +21,7 @@ use shoal_protocol::time::WallTime;
 
 use self::batches::FinishedBatches;
 use super::chain::{Chain, KeyspaceContent};
+use super::jobs::{self, Jobs};
 use super::manifest::BackupId;
 use super::merge::{BATCH_BYTES, MergedRecords};
 use super::repository::Repository;
@@ -58,8 +59,9 @@ pub(crate) struct Args {
     /// keyspace with --ttl-max they begin a new life instead.
     #[arg(long)]
     without_expiry: bool,
-    /// Requests to send at a time, each with up to 100 records.
-    #[arg(long, value_name = "COUNT", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..))]
+    /// Threads that write records, each with up to 400 in flight [default: the processors, from 4 to
+    /// 32].
+    #[arg(long, value_name = "COUNT", default_value_t = jobs::default_count(), hide_default_value = true, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,
     /// Check everything and print what would be done, without writing.
     #[arg(long)]
@@ -98,6 +100,16 @@ struct Restore<'a> {
     saved_at: WallTime,
     /// Directory with the progress of the restore.
     progress_dir: PathBuf,
+}
+
+/// What a job needs to import one batch on its own thread.
+struct Importer {
+    connect: Connect,
+    client: Client,
+    keyspace: Keyspace,
+    saved_at: WallTime,
+    without_expiry: bool,
+    as_new: bool,
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
@@ -345,23 +357,8 @@ impl Restore<'_> {
             indexes::restore(&saved.indexes, &keyspace).await?;
         }
 
-        let bar = progress::bytes(Some(saved.bytes)).with_message(into.to_string());
-        let mut records = MergedRecords::start(&self.repository, saved, progress_dir);
-        let mut batches_count = 0;
-        while let Some(batch) = records.next().await? {
-            batches_count += 1;
-
-            // The merge always gives the same batches, so those of an interrupted restore are
-            // skipped.
-            if batches_count > finished.count {
-                let mut import = self.import(&keyspace, &finished.ledger())?;
-                import.source = format!("{}, ", saved.name);
-                import.lines_before = finished.lines.lines;
-                finished.add(import.run(&batch[..]).await?)?;
-            }
-            bar.inc(batch.len() as u64);
-        }
-        bar.finish_and_clear();
+        let records = MergedRecords::start(&self.repository, saved, progress_dir);
+        self.write_batches(saved, records, &keyspace, &mut finished).await?;
 
         if !self.args.as_new {
             // Quotas come after the records, because the saved data can exceed them.
@@ -377,6 +374,57 @@ impl Restore<'_> {
         Ok(finished.lines)
     }
 
+    /// Imports the batches that are not finished, `--jobs` at a time. No key is in two batches, so
+    /// their order does not matter.
+    async fn write_batches(
+        &self,
+        saved: &KeyspaceContent,
+        mut records: MergedRecords,
+        keyspace: &Keyspace,
+        finished: &mut FinishedBatches,
+    ) -> Result<(), Failure> {
+        let bar = progress::bytes(Some(saved.bytes)).with_message(keyspace.info().name.to_string());
+        let mut jobs = Jobs::new();
+        let mut lines_count = 0;
+        for number in 0.. {
+            let Some(batch) = records.next().await? else { break };
+            let lines_before = lines_count;
+            lines_count += count_lines(&batch) as u64;
+
+            // The merge always gives the same batches, so those of an interrupted restore are
+            // skipped. They must not count towards the rate.
+            if number < finished.count {
+                bar.inc(batch.len() as u64);
+                bar.reset_eta();
+                continue;
+            }
+
+            if jobs.len() >= self.args.jobs.into()
+                && let Some((number, lines)) = jobs.next().await?
+            {
+                finished.add(number, lines)?;
+            }
+            let importer = self.importer(keyspace);
+            let ledger = finished.ledger(number);
+            let source = format!("{}, ", saved.name);
+            let bar = bar.clone();
+            jobs.start(async move || {
+                let mut import = importer.open(&ledger)?;
+                import.source = source;
+                import.lines_before = lines_before;
+                let lines = import.run(&batch[..]).await?;
+                bar.inc(batch.len() as u64);
+                Ok((number, lines))
+            });
+        }
+
+        while let Some((number, lines)) = jobs.next().await? {
+            finished.add(number, lines)?;
+        }
+        bar.finish_and_clear();
+        Ok(())
+    }
+
     /// Counts the records, and with `--as-new` those that differ from the current data.
     async fn count(
         &self,
@@ -384,19 +432,18 @@ impl Restore<'_> {
         into: &KeyspaceName,
     ) -> Result<(usize, Option<u64>), Failure> {
         let scratch = tempfile::tempdir_in(scratch_dir()?)?;
-        let mut import = None;
+        let mut importer = None;
         if self.args.as_new {
-            import = Some(self.import(
-                &self.client.keyspace(into.as_str()).await?,
-                &scratch.path().join("ledger"),
-            )?);
+            importer = Some(self.importer(&self.client.keyspace(into.as_str()).await?));
         }
+        let ledger = scratch.path().join("ledger");
+        let import = importer.as_ref().map(|importer| importer.open(&ledger)).transpose()?;
 
         let mut records = MergedRecords::start(&self.repository, saved, scratch.path().to_owned());
         let mut count = 0;
         let mut differing = 0;
         while let Some(batch) = records.next().await? {
-            count += batch.split_inclusive(|byte| *byte == b'\n').count();
+            count += count_lines(&batch);
             if let Some(import) = &import {
                 differing += import.differing(&batch[..]).await?;
             }
@@ -404,14 +451,15 @@ impl Restore<'_> {
         Ok((count, import.map(|_| differing)))
     }
 
-    fn import(&self, keyspace: &Keyspace, ledger: &Path) -> Result<Import<'_>, Failure> {
-        let mut import = Import::open(self.connect, self.client.clone(), keyspace.clone(), ledger)?;
-        import.restore(self.saved_at, self.args.without_expiry);
-        import.in_flight = self.args.jobs.into();
-        if self.args.as_new {
-            import.set_counters();
+    fn importer(&self, keyspace: &Keyspace) -> Importer {
+        Importer {
+            connect: self.connect.clone(),
+            client: self.client.clone(),
+            keyspace: keyspace.clone(),
+            saved_at: self.saved_at,
+            without_expiry: self.args.without_expiry,
+            as_new: self.args.as_new,
         }
-        Ok(import)
     }
 
     /// Returns the directory with the progress for one keyspace. Another repository can have a
@@ -419,6 +467,22 @@ impl Restore<'_> {
     fn progress_dir_of(&self, saved: &KeyspaceContent, into: &KeyspaceInfo) -> PathBuf {
         self.progress_dir.join(into.id.to_string()).join(saved.digest())
     }
+}
+
+impl Importer {
+    fn open(&self, ledger: &Path) -> Result<Import<'_>, Failure> {
+        let mut import =
+            Import::open(&self.connect, self.client.clone(), self.keyspace.clone(), ledger)?;
+        import.restore(self.saved_at, self.without_expiry);
+        if self.as_new {
+            import.set_counters();
+        }
+        Ok(import)
+    }
+}
+
+fn count_lines(batch: &[u8]) -> usize {
+    batch.split_inclusive(|byte| *byte == b'\n').count()
 }
 
 /// Renames the progress before deleting it: a restore that found half of it would apply the other

@@ -1,6 +1,7 @@
 //! Tests of repositories, without a cluster.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,7 +26,7 @@ use super::*;
 /// A locked repository for the backups of one keyspace.
 struct Rig {
     repository: Repository,
-    lock: RepositoryLock,
+    lock: Arc<RepositoryLock>,
     cluster: &'static str,
     keyspace: u64,
     day: u64,
@@ -37,7 +38,7 @@ impl Rig {
     }
 
     async fn of(repository: Repository) -> Self {
-        let lock = RepositoryLock::take(&repository, STALE_AFTER).await.unwrap();
+        let lock = Arc::new(RepositoryLock::take(&repository, STALE_AFTER).await.unwrap());
         Self { lock, repository, cluster: "here", keyspace: 1, day: 0 }
     }
 
@@ -59,7 +60,7 @@ impl Rig {
     }
 
     /// Begins a backup in which each partition without a position is empty.
-    async fn begin(&self, part_bytes: u64) -> BackupWriter<'_> {
+    async fn begin(&self, part_bytes: u64) -> BackupWriter {
         let latest = self.repository.latest_manifest().await.unwrap();
         let manifest = self
             .plan(self.cluster, latest.is_some_and(|it| it.cluster != self.cluster))
@@ -76,7 +77,7 @@ impl Rig {
     }
 
     /// Begins a backup, and stores a part with one key.
-    async fn begin_with(&self, key: u32) -> BackupWriter<'_> {
+    async fn begin_with(&self, key: u32) -> BackupWriter {
         let mut writer = self.begin(1).await;
         writer.add(0, progress(RunKind::Changes, &flags(&[key]))).await.unwrap();
         writer
@@ -335,12 +336,12 @@ async fn stray_and_copied_files_stop_nothing_and_are_not_pruned() {
 #[tokio::test]
 async fn a_backup_that_has_lost_a_part_or_its_parent_is_not_published() {
     let rig = Rig::new().await;
-    let writer = rig.begin_with(1).await;
+    let mut writer = rig.begin_with(1).await;
     rig.repository.delete(&writer.manifest.keyspaces[0].parts[0].path).await.unwrap();
     assert_eq!(writer.publish(rig.now()).await.unwrap_err().code(), "damaged");
 
     let parent = rig.back_up(2).await;
-    let writer = rig.begin_with(3).await;
+    let mut writer = rig.begin_with(3).await;
     rig.repository.delete(&manifest_path(&parent.id)).await.unwrap();
     assert_eq!(writer.publish(rig.now()).await.unwrap_err().code(), "damaged");
 }
@@ -387,7 +388,7 @@ async fn pruning_deletes_whole_chains_and_spares_a_running_backup() {
     for foreign in ["parts/000006/app.0123456789abcdef.ndjson.zst", "parts/000001/README"] {
         rig.repository.put(foreign, Vec::new()).await.unwrap();
     }
-    let running = rig.begin_with(7).await;
+    let mut running = rig.begin_with(7).await;
 
     assert_eq!(rig.prune(3, None).await, [0; 0]);
     assert_eq!(rig.prune(1, Some(8)).await, [1, 2]);
@@ -456,7 +457,7 @@ async fn a_broken_full_backup_does_not_replace_an_intact_one() {
 async fn a_second_writer_is_refused_and_one_whose_lock_was_stale_publishes_nothing() {
     let rig = Rig::new().await;
     assert!(RepositoryLock::take(&rig.repository, Duration::MAX).await.is_err());
-    let paused = rig.begin_with(1).await;
+    let mut paused = rig.begin_with(1).await;
     let second = RepositoryLock::take(&rig.repository, Duration::ZERO).await.unwrap();
     assert_eq!(paused.publish(rig.now()).await.unwrap_err().code(), "backup");
     second.release(&rig.repository).await;

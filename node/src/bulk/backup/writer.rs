@@ -8,6 +8,7 @@
 //! the manifest of the unfinished backup, from which an interrupted one continues.
 
 use std::io::{self, Write};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use shoal_protocol::id::KeyspaceId;
@@ -19,9 +20,9 @@ use super::manifest::{Manifest, Part, RecordCounts, RecordFrame, SavedKeyspace, 
 use super::repository::{CHECKPOINT, PARTS, Repository, manifest_path, unique_name};
 use crate::terminal::failure::{DAMAGED, Failure};
 
-pub(super) struct BackupWriter<'a> {
-    repository: &'a Repository,
-    lock: &'a RepositoryLock,
+pub(super) struct BackupWriter {
+    repository: Repository,
+    lock: Arc<RepositoryLock>,
     /// Also names the frames in `parts`.
     pub(super) manifest: Manifest,
     /// Index of the keyspace that is being saved.
@@ -59,18 +60,18 @@ pub(super) enum RunKind {
     Continued,
 }
 
-impl<'a> BackupWriter<'a> {
+impl BackupWriter {
     pub(super) async fn begin(
-        repository: &'a Repository,
-        lock: &'a RepositoryLock,
+        repository: &Repository,
+        lock: &Arc<RepositoryLock>,
         manifest: Manifest,
         part_bytes_max: u64,
     ) -> Result<Self, Failure> {
         let parts = vec![Vec::new(); manifest.keyspaces.len()];
         let checkpoint_at = Instant::now();
         let mut writer = Self {
-            repository,
-            lock,
+            repository: repository.clone(),
+            lock: Arc::clone(lock),
             manifest,
             keyspace: 0,
             parts,
@@ -151,13 +152,13 @@ impl<'a> BackupWriter<'a> {
     }
 
     /// Makes the backup a finished one, after its last keyspace.
-    pub(super) async fn publish(mut self, now: WallTime) -> Result<Manifest, Failure> {
+    pub(super) async fn publish(&mut self, now: WallTime) -> Result<Manifest, Failure> {
         self.store_parts().await?;
         let catalog = match &self.manifest.parent {
-            Some(parent) => Catalog::read(self.repository, Some(parent)).await?,
-            None => Catalog::of_files(self.repository).await?,
+            Some(parent) => Catalog::read(&self.repository, Some(parent)).await?,
+            None => Catalog::of_files(&self.repository).await?,
         };
-        catalog.check_sizes(self.repository, &self.manifest)?;
+        catalog.check_sizes(&self.repository, &self.manifest)?;
         if let Some(damage) = catalog.damage() {
             return Err(Failure::new(DAMAGED, damage));
         }
@@ -165,7 +166,7 @@ impl<'a> BackupWriter<'a> {
         self.manifest.ended_at = now.0;
         self.store_manifest(&manifest_path(&self.manifest.id)).await?;
         self.repository.delete(CHECKPOINT).await?;
-        Ok(self.manifest)
+        Ok(self.manifest.clone())
     }
 
     /// Stores the open parts. A checkpoint names their frames, so it must follow all of them.
@@ -208,7 +209,7 @@ impl<'a> BackupWriter<'a> {
     }
 
     async fn store_manifest(&mut self, path: &str) -> Result<(), Failure> {
-        self.lock.check(self.repository).await?;
+        self.lock.check(&self.repository).await?;
         let bytes = self.manifest.encode()?;
         self.manifest.stored_bytes = bytes.len() as u64;
         self.bytes_since_checkpoint = 0;

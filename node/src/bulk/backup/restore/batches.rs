@@ -1,9 +1,10 @@
 //! The stored progress of a restore into one keyspace.
 //!
-//! Shape: each batch of records is one import, with a ledger of its own. A small file counts the
-//! finished batches, so neither memory nor disk grows with the number of counters.
+//! Shape: each batch of records is one import, with a ledger of its own. Several run at a time. A
+//! small file counts those that have finished without a gap, so neither memory nor disk grows with the number of counters.
 //! Invariant: a ledger is deleted only after its batch is durably counted as finished.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
@@ -18,6 +19,9 @@ pub(super) struct FinishedBatches {
     _lock: File,
     pub(super) count: u64,
     pub(super) lines: LineCounts,
+    /// The batches that have finished before an earlier one. After an interruption they are run
+    /// again, and their ledgers say that nothing is left to do.
+    early: BTreeMap<u64, LineCounts>,
 }
 
 impl FinishedBatches {
@@ -35,16 +39,24 @@ impl FinishedBatches {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Default::default(),
             read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(fail)?,
         };
-        Ok(Self { directory, _lock: lock, count, lines })
+        Ok(Self { directory, _lock: lock, count, lines, early: BTreeMap::new() })
     }
 
-    /// Returns the ledger of the next batch.
-    pub(super) fn ledger(&self) -> PathBuf {
-        self.directory.join(self.count.to_string())
+    /// Returns the ledger of a batch. They are numbered from 0.
+    pub(super) fn ledger(&self, number: u64) -> PathBuf {
+        self.directory.join(number.to_string())
     }
 
-    pub(super) fn add(&mut self, lines: LineCounts) -> Result<(), Failure> {
-        let ledger = self.ledger();
+    pub(super) fn add(&mut self, number: u64, lines: LineCounts) -> Result<(), Failure> {
+        self.early.insert(number, lines);
+        while let Some(lines) = self.early.remove(&self.count) {
+            self.count_next(lines)?;
+        }
+        Ok(())
+    }
+
+    fn count_next(&mut self, lines: LineCounts) -> Result<(), Failure> {
+        let ledger = self.ledger(self.count);
         self.count += 1;
         self.lines = self.lines.and(lines);
         let bytes = serde_json::to_vec(&(self.count, self.lines)).map_err(io::Error::from)?;
@@ -65,14 +77,15 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let open = || FinishedBatches::open(directory.path().join("progress"));
         let mut finished = open().unwrap();
-        let ledger = finished.ledger();
-        std::fs::write(&ledger, "").unwrap();
-        finished.add(LineCounts { imported: 7, ..LineCounts::default() }).unwrap();
-        assert!(open().is_err() && !ledger.exists());
+        for number in [1, 3, 0] {
+            std::fs::write(finished.ledger(number), "").unwrap();
+            finished.add(number, LineCounts { imported: 7, ..LineCounts::default() }).unwrap();
+        }
+        assert!(open().is_err());
 
         drop(finished);
         let finished = open().unwrap();
-        assert_eq!((finished.count, finished.lines.imported), (1, 7));
-        assert_ne!(finished.ledger(), ledger);
+        assert_eq!((finished.count, finished.lines.imported), (2, 14));
+        assert_eq!([0, 1, 3].map(|number| finished.ledger(number).exists()), [false, false, true]);
     }
 }

@@ -322,7 +322,14 @@ fn a_backup_leaves_out_a_dropped_keyspace_and_adds_a_new_consistent_one() {
 #[test]
 fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     let dev = Dev::start();
-    dev.run(&["import", "app", &dev.place.write("counters.ndjson", &counters("n", 10_000))]).ok();
+    // Large values between the counters make several batches, which are restored at the same time.
+    let mut records = counters("n", 10_000);
+    let large = "x".repeat(100_000);
+    for n in (0..10_000).step_by(100) {
+        let record = serde_json::json!({"collection": "n", "key": format!("{n}+"), "type": "register", "values": [{"json": large}]});
+        records += &format!("{record}\n");
+    }
+    dev.run(&["import", "app", &dev.place.write("counters.ndjson", &records)]).ok();
     dev.run(&["keyspace", "create", "ahead", "--conflict", "siblings"]).ok();
     dev.run(&["counter", "add", "ahead/n/0", "7"]).ok();
     dev.run(&["backup", "init", "backup"]).ok();
@@ -354,7 +361,7 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     let again = elsewhere.run(&[&["--url", other.url()], &restore[..]].concat());
     assert!(
         again.err.contains("continuing the interrupted restore")
-            && again.err.contains("restored 10000 records"),
+            && again.err.contains("restored 10100 records"),
         "{again:?}"
     );
     again.ok();
