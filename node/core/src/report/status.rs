@@ -201,8 +201,8 @@ impl<T: Copy> ReportView<'_, T> {
         warnings.extend(self.health.clock_step_ms.map(clock_step));
         if self.health.has_late_expiries {
             warnings.push(
-                "the clocks are not trusted for ten minutes after a start of the whole cluster: until then, values of \
-                 consistent keyspaces that were written before the start can expire late"
+                "values of consistent keyspaces are shown beyond their expiry, because the whole cluster has started \
+                 less than ten minutes ago; this can recur until then, and needs no action"
                     .into(),
             );
         }

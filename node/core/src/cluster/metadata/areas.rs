@@ -300,13 +300,17 @@ fn check_regions(area: &Area, intent: &Intent) -> Result<(), RequestError> {
         )));
     }
     let consistent = area.regions_for(true);
-    let is_part = consistent.iter().all(|region| area.lists(region));
-    if consistent.is_empty() || !is_part || BTreeSet::from_iter(consistent).len() < consistent.len()
-    {
+    if let Some(unknown) = consistent.iter().find(|region| !area.lists(region)) {
         return Err(bad(format!(
-            "the consistent keyspaces of area `{}` need different ones of its regions, which are {}",
+            "`{unknown}` is not a region of area `{}`, which has {}; its consistent keyspaces can lie only in these",
             area.name,
             area.regions.join(",")
+        )));
+    }
+    if consistent.is_empty() || BTreeSet::from_iter(consistent).len() < consistent.len() {
+        return Err(bad(format!(
+            "the consistent keyspaces of area `{}` need at least one region, and each only once",
+            area.name
         )));
     }
     for region in &area.regions {
