@@ -204,6 +204,10 @@ impl Query {
         if common.len() > 1 || self.or.is_empty() {
             return vec![common];
         }
+        // No index of a branch that tests the order field counts as ordered; see `branches`.
+        if self.or.iter().flatten().any(|each| self.order_path() == Some(&each.path)) {
+            return vec![common];
+        }
 
         let mut indexes = Vec::new();
         for branch in self.branches() {
@@ -223,7 +227,7 @@ impl Query {
     fn best_index(&self) -> Vec<FieldPath> {
         let order = self.order_path();
         let mut paths = Vec::new();
-        let mut combinations_count = 1;
+        let mut combinations_count = order.map_or(1, |path| self.ranges(path).len().max(1));
         for path in self.paths().filter(|path| !path.is_key() && order != Some(*path)) {
             let is_listed = self.tests(path).any(|test| matches!(test, Test::Eq(_) | Test::In(_)));
             let with_path = combinations_count * self.ranges(path).len();

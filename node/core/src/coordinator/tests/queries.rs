@@ -482,6 +482,28 @@ fn the_suggested_indexes_serve_the_conditions_and_the_order() {
 }
 
 #[test]
+fn no_index_is_suggested_that_would_lack_the_order() {
+    let senders: Vec<u32> = (0..20).collect();
+    let times: Vec<u32> = (100..110).collect();
+    for conditions in [
+        r#""or":[{"from":7,"at":{"gt":0}},{"to":7}]"#.to_owned(),
+        // These are too many combinations for `from,at`.
+        format!(r#""from":{{"in":{senders:?}}},"at":{{"in":{times:?}}}"#),
+    ] {
+        let json = format!(r#"{{"where":{{{conditions}}},"order":"at"}}"#);
+        let query = find(&json).query;
+        assert_eq!(query.best_indexes(), [[query.order.clone().unwrap()]], "{json}");
+    }
+}
+
+#[test]
+fn a_compound_index_does_not_displace_the_index_of_its_first_field() {
+    let mut cluster = messages(&["from", "from,at"]);
+    let page = cluster.page(&find(r#"{"where":{"from":7},"limit":4}"#)).unwrap();
+    assert_eq!((page.examined, page.index.as_deref()), (4, Some("from")));
+}
+
+#[test]
 fn a_bound_that_all_rows_meet_changes_neither_the_rows_nor_whether_a_query_succeeds() {
     let index_sets: Vec<&[&str]> = vec![
         &[],

@@ -93,13 +93,11 @@ impl QueryPlan {
             .iter()
             .skip(full.len().min(1))
             .filter(|plan| plan.indexes.iter().all(IndexAccess::has_condition));
-        // An index of only some fields of the first plan's index cannot be more selective. It is
-        // probed after that plan, and so serves only while that index is being built.
+        // A plan that uses no field beyond those of the first plan cannot be more selective. It is
+        // probed after that plan, and so serves only while that plan's index is being built.
         let first = full.first().map_or(&[][..], Self::paths);
         let is_within = |plan: &Self| {
-            first.len() > 1
-                && !plan.paths().is_empty()
-                && plan.paths().iter().all(|path| first.contains(path))
+            !plan.paths().is_empty() && plan.paths().iter().all(|path| first.contains(path))
         };
         let (late, early): (Vec<_>, Vec<_>) =
             others.map(|plan| probe(plan, SELECTIVE_COUNT_MAX)).partition(is_within);
