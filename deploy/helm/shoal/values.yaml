@@ -61,7 +61,8 @@ backup:
   # RELEASE-backup.
   secretName: ""
   # One CronJob for each of these commands of `shoal backup`.
-  create: { schedule: "17 * * * *", args: [] }
+  # Without --jobs, the memory of `create` would follow the processors of the host.
+  create: { schedule: "17 * * * *", args: [--jobs=4] }
   prune: { schedule: "47 * * * *", args: [--keep-full=2, --keep-days=14] }
   verify: { schedule: "40 3 * * 0", args: [--all] }
   resources:

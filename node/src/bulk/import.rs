@@ -254,7 +254,6 @@ pub(crate) struct Import<'a> {
     pub(crate) source: String,
     /// Added to that number, if the input is a part of a longer one.
     pub(crate) lines_before: u64,
-
     /// The collection for records without one.
     collection: Option<Bytes>,
     is_strict: bool,
@@ -278,7 +277,6 @@ impl<'a> Import<'a> {
             bar: ProgressBar::hidden(),
             source: String::new(),
             lines_before: 0,
-
             collection: None,
             is_strict: false,
             form: LineForm::RECORDS,
@@ -356,7 +354,7 @@ impl<'a> Import<'a> {
             // Wait until this chunk may start. If it shares a key with a running one, that one must
             // end first, so that the lines of a key are applied in order. At the end of the input,
             // all must end.
-            while must_wait(&keys_in_flight, &chunk, is_last, IN_FLIGHT)
+            while must_wait(&keys_in_flight, &chunk, is_last)
                 && let Some(outcomes) = applying.next().await
             {
                 keys_in_flight.pop_front();
@@ -515,12 +513,11 @@ fn must_wait(
     keys_in_flight: &VecDeque<BTreeSet<(Bytes, Bytes)>>,
     next: &LineChunk,
     is_last: bool,
-    in_flight_max: usize,
 ) -> bool {
     if is_last || keys_in_flight.iter().any(|keys| !keys.is_disjoint(&next.keys)) {
         !keys_in_flight.is_empty()
     } else {
-        keys_in_flight.len() >= in_flight_max
+        keys_in_flight.len() >= IN_FLIGHT
     }
 }
 

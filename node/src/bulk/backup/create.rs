@@ -12,7 +12,6 @@ use std::slice;
 use std::sync::Arc;
 
 use futures_util::future::{Either, select};
-
 use shoal_client::{Client, Keyspace, KeyspaceInfo, RequestError};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::id::PARTITIONS_COUNT;

@@ -1,7 +1,7 @@
 //! Runs the jobs of a backup or a restore, each on a thread of its own, so that they use all
 //! processors. The connections stay on the threads of the runtime.
 //!
-//! Invariant: when a failure is returned, no job runs any more.
+//! Invariant: when `Jobs::next` returns a failure, no job runs any more.
 
 use std::panic::resume_unwind;
 use std::pin::pin;

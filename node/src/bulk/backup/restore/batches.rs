@@ -1,7 +1,8 @@
 //! The stored progress of a restore into one keyspace.
 //!
 //! Shape: each batch of records is one import, with a ledger of its own. Several run at a time. A
-//! small file counts those that have finished without a gap, so neither memory nor disk grows with the number of counters.
+//! small file counts those that have finished without a gap, so neither memory nor disk grows with
+//! the number of counters.
 //! Invariant: a ledger is deleted only after its batch is durably counted as finished.
 
 use std::collections::BTreeMap;
