@@ -55,8 +55,8 @@ impl IndexTerms {
     }
 
     /// Does the same for the fields of an index. With several, each combination of their terms
-    /// gives one key: theirs in a row. The keys end before the first field that has no term, so that
-    /// a lookup by the fields before it finds the row, too.
+    /// gives one key: theirs in a row. The keys end before the first field that has no term, so
+    /// that a lookup by the fields before it finds the row, too.
     #[must_use]
     pub fn of_fields(object: &Object, paths: &[FieldPath]) -> Self {
         if let [path] = paths {

@@ -42,7 +42,8 @@ impl<T: Send + 'static> Jobs<T> {
         });
     }
 
-    /// Waits for any job to end; `None` if there is none. If it has failed, the others are cancelled.
+    /// Waits for any job to end; `None` if there is none. If it has failed, the others are
+    /// cancelled.
     pub(super) async fn next(&mut self) -> Result<Option<T>, Failure> {
         let Some(joined) = self.running.join_next().await else { return Ok(None) };
         let result = joined.unwrap_or_else(|error| resume_unwind(error.into_panic())).transpose();

@@ -59,8 +59,8 @@ pub(crate) struct Args {
     /// keyspace with --ttl-max they begin a new life instead.
     #[arg(long)]
     without_expiry: bool,
-    /// Threads that write records, each with up to 400 in flight [default: the processors, from 4 to
-    /// 32].
+    /// Threads that write records, each with up to 400 in flight [default: the processors, from 4
+    /// to 32].
     #[arg(long, value_name = "COUNT", default_value_t = jobs::default_count(), hide_default_value = true, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,
     /// Check everything and print what would be done, without writing.

@@ -185,8 +185,8 @@ fn by_replicas(
     joined.into_values().collect()
 }
 
-/// Regroups the lists of an index, each with the quorum of replicas that would be asked for it, into
-/// one list for each of these nodes.
+/// Regroups the lists of an index, each with the quorum of replicas that would be asked for it,
+/// into one list for each of these nodes.
 ///
 /// That is sound because the entries of replicas are only united, and never compared: each key that
 /// any of them names gets a quorum read.
