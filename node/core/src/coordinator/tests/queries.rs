@@ -529,11 +529,13 @@ fn a_bound_that_all_rows_meet_changes_neither_the_rows_nor_whether_a_query_succe
             r#""or":[{"from":7},{"to":{"gt":97}}]"#,
             r#""or":[{"from":7},{"at":{"lt":200}}]"#,
         ] {
-            let [without, with] = ["", r#","at":{"ge":0}"#].map(|bound| {
+            let mut rows_with = |bound: &str| {
                 let json = format!(r#"{{"where":{{{conditions}{bound}}},"order":"at"}}"#);
                 cluster.page(&find(&json)).map(|page| keys(&[page]))
-            });
-            assert_eq!(without, with, "{indexes:?} {conditions}");
+            };
+            let unbounded = rows_with("");
+            let bounded = rows_with(r#","at":{"ge":0}"#);
+            assert_eq!(unbounded, bounded, "{indexes:?} {conditions}");
         }
     }
 }
