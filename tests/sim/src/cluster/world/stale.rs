@@ -292,7 +292,9 @@ impl World {
         let Some(process) = &self.hosts[node].process else { return };
         let incarnation = process.node.incarnation();
         let is_recognized_copy = is_copy && self.stale.copied != Some(incarnation);
-        if is_recognized_copy {
+        // A copy that was recognized as an older disk continues as a new incarnation. That is
+        // right, unless its original still serves, which a fault has hidden from the others.
+        if is_recognized_copy && !self.original_serves() {
             return;
         }
         let status = process.node.status(self.now);
@@ -317,6 +319,12 @@ impl World {
             self.wipe(node);
             self.agenda.plan(self.now, Event::Boot { node });
         }
+    }
+
+    /// Returns whether the first process of the node that loses its disk serves.
+    fn original_serves(&self) -> bool {
+        let original = self.profile.loser.and_then(|loser| self.hosts[loser].process.as_ref());
+        original.is_some_and(|process| process.node.status(self.now).serves_relaxed)
     }
 
     /// Returns whether this machine runs the second process of the node that loses its disk.
