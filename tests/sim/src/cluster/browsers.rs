@@ -186,6 +186,7 @@ impl Sim {
 
         let Some(mut browsers) = self.browsers.take() else { return };
         browsers.rest(&mut self.world, false);
+        browsers.ledger.has_wrong_dates = self.wrong_clocks.is_some();
         for (key, stored) in stored.iter().flatten().enumerate() {
             self.world.count("browser keys judged");
             if let Err(fault) = browsers.ledger.check(key, stored) {

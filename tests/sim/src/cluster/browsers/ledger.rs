@@ -30,6 +30,8 @@ pub(super) struct BrowserLedger {
     /// Whether a key has room for only one session, so that further writers must write without
     /// theirs.
     is_crowded: bool,
+    /// Whether nodes have started with wrong clocks, so that content can be dated years ahead.
+    pub(super) has_wrong_dates: bool,
     keys: Vec<BrowserKey>,
     /// All writes, by their ids.
     writes: Vec<PageWrite>,
@@ -114,7 +116,13 @@ impl BrowserLedger {
             let place = Place { keyspace, collection: name, key: format!("{kind:?}").into() };
             BrowserKey { place, kind, written: [0; 2], uncertain: 0, halved: 0, is_dated: false }
         });
-        Self { backdrop, is_crowded, keys: keys.collect(), writes: Vec::new() }
+        Self {
+            backdrop,
+            is_crowded,
+            has_wrong_dates: false,
+            keys: keys.collect(),
+            writes: Vec::new(),
+        }
     }
 
     pub(super) fn keys_count(&self) -> usize {
@@ -236,12 +244,16 @@ impl BrowserLedger {
         // A second attempt without a session adds its item again.
         let may_return =
             if self.is_crowded { Items::MAX } else { record.uncertain | record.halved };
+        // A removal by dates leaves the elements that are dated ahead, but takes a total that their
+        // session has raised since (docs/reference/guarantees.md).
+        let halves =
+            if record.is_dated && self.has_wrong_dates { 0 } else { record.halves(stored) };
         let faults = [
             (TWICE, shown & !record.all()),
             ("are lost", added & !may_be_gone & !shown),
             ("are back", removed & !may_return & shown),
             ("were refused", refused & shown),
-            (HALF, record.halves(stored) & !record.halved),
+            (HALF, halves & !record.halved),
         ];
         record.report(stored, &faults)
     }
