@@ -13,7 +13,7 @@ KEYS = 2_000
 #: Each keyspace with the options that create it, and the mixes of `shoal bench` that run in it.
 KEYSPACES = {
     "values": (["--conflict", "lww", "--layout", "key"], "put,get,a,b"),
-    "counters": (["--conflict", "siblings"], "counter"),
+    "counters": (["--conflict", "lww"], "counter"),
     "ranges": (["--conflict", "lww"], "e"),
     "documents": (["--conflict", "lww"], "json,patch,find"),
     "accounts": (["--consistent", "--layout", "key"], "replace,get,pair"),
