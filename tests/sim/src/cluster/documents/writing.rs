@@ -89,6 +89,11 @@ impl Application<'_> {
     pub(super) fn write_without_session(&mut self, index: usize) {
         let world = &mut self.sim.world;
         let document = &mut self.documents[index];
+        // With `w` = 1, a node whose read fails binds the write to what one replica has, and the
+        // ledger cannot know what that is (docs/reference/guarantees.md#without-a-majority).
+        if document.spec.class.w == 1 && document.spec.class.n > 1 {
+            return;
+        }
         let seen = document.settled_by(world.now);
         let Some(edit) = document.draw(&mut world.dice, world.now, seen == 0) else { return };
         let operation = edit.operation();
