@@ -66,6 +66,8 @@ pub mod lifetime;
 #[doc(hidden)]
 pub mod listing;
 #[doc(hidden)]
+pub mod load;
+#[doc(hidden)]
 pub mod nested;
 #[doc(hidden)]
 pub mod retry;

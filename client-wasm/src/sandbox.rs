@@ -233,6 +233,7 @@ impl Sandbox {
             }
             ClientRequest::Data(
                 DataRequest::Backup(_)
+                | DataRequest::Load(_)
                 | DataRequest::Find(_)
                 | DataRequest::GetPart(..)
                 | DataRequest::Numbered { .. }

@@ -12,6 +12,7 @@
 mod fallback;
 mod keyspace;
 mod lifetimes;
+mod load;
 mod request;
 mod scan;
 mod subject;
@@ -37,6 +38,7 @@ use crate::watch::Changes;
 pub use fallback::Fallback;
 pub use keyspace::{KeyspaceKind, KeyspaceSpec};
 pub use lifetimes::row_end;
+pub use load::{LoadPage, LoadRow};
 pub use request::{
     AccessRequest, BatchItem, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest,
 };

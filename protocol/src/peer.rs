@@ -482,6 +482,9 @@ pub enum ApplyCause {
     Unused,
     /// A client's write that no replica validates; see `Write::is_restore`.
     Restore,
+    /// A bulk load. The delta is an encoded `LoadPage`, and the place is that of its first row. The
+    /// replica responds with `Validated` first.
+    Load,
 }
 
 /// A response of a node.

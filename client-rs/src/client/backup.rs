@@ -1,4 +1,5 @@
 //! Reads a partition for a backup: all of it, or the keys that have changed since the last backup.
+//! Also sends the pages of a restore.
 //!
 //! Each replica keeps a *change feed*: the keys that it has changed, in order. A backup's
 //! *position* says how far it has read the feed of each replica. A backup must read its rows from
@@ -10,17 +11,23 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::backup::{BackupRequest, ChangedKeys, FeedPosition, ListChanges, PauseCommand};
-use shoal_protocol::client::{ClientResponse, ClusterRequest, Cursor, DataRequest};
+use shoal_protocol::client::{
+    ClientRequest, ClientResponse, ClusterRequest, Cursor, DataRequest, LoadPage,
+};
 use shoal_protocol::codec;
 use shoal_protocol::id::{KeyspaceId, NodeId};
 
+use super::engine::Call;
 use super::operate::not_a;
 use super::{Client, Keyspace, Row, Scan};
 use crate::error::Error;
+use crate::load::LoadAuthor;
+use crate::retry::Repeat;
 
 /// One partition of a keyspace, as a backup reads it. This needs the right to read the whole
 /// keyspace.
@@ -54,6 +61,27 @@ pub struct PartitionChanges {
 }
 
 impl Client {
+    /// Stores a page of a bulk load on a quorum of its replicas. `author` has made its objects. The
+    /// page can be sent again, also by another process, and counts once. The call has a minute.
+    ///
+    /// # Errors
+    /// `forbidden` without the grant `admin:*`. `session_expired` about nine days after the
+    /// author's session began. Otherwise as for a write.
+    #[doc(hidden)]
+    pub async fn load(&self, author: &LoadAuthor, page: LoadPage) -> Result<(), Error> {
+        let engine = &self.engine;
+        let class = author.spec.class;
+        engine.refresh_routes(class);
+        engine.reconnect_lost();
+
+        let partition = page.rows.first().map(|row| row.place(page.keyspace).partition(class));
+        let request = ClientRequest::Data(DataRequest::Load(Box::new(page)));
+        let call =
+            Call::new(request, Repeat::CountsOnce, partition, engine.deadline(Some(PAGE_DEADLINE)));
+        let response = engine.send_request(author.grant, call).await;
+        response.map(drop).map_err(|failure| failure.into_error(None))
+    }
+
     /// Lets new transactions in these keyspaces wait for up to three seconds, or ends that pause.
     /// Other requests go on. A node can miss the command, so only [`PartitionReader::has_intents`]
     /// shows that it has worked.
@@ -266,6 +294,8 @@ const KEY_BYTES: usize = 100;
 /// Bytes that count for each page, so that a listing also ends if writers of other keyspaces stay
 /// ahead of it.
 const PAGE_BYTES: usize = 16 << 10;
+/// Time for a page of a bulk load, which may wait behind many others for a slow disk.
+const PAGE_DEADLINE: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {

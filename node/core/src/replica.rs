@@ -11,6 +11,7 @@
 //! | `waiting` | responses that wait for the disk, and requests that wait for a row |
 //! | `fairness`, `scheduler`, `backpressure` | sharing the processor and the disk among clients |
 //! | `minting`, `minter`, `authors` | writes of clients without a session |
+//! | `loading` | pages of bulk loads |
 //! | `voting` | the acceptor of Paxos |
 //! | `pages`, `lookup`, `watching`, `backup` | scans, queries, watches and backups |
 //! | `losses`, `refills`, `repaired` | data that was lost, and data that repair has brought |
@@ -33,6 +34,7 @@ mod authors;
 mod backpressure;
 mod backup;
 mod fairness;
+mod loading;
 mod lookup;
 mod losses;
 mod merge_checks;
@@ -72,6 +74,7 @@ pub use self::voting::vote;
 use self::authors::Authors;
 use self::backpressure::queue::WriteQueue;
 use self::backup::KeysRequest;
+use self::loading::OpenPages;
 use self::minter::Minter;
 use self::oversize::Oversize;
 use self::pages::RunningScan;
@@ -193,6 +196,7 @@ pub struct Replica<T> {
     feeds: BTreeMap<FeedId, KeysRequest<T>>,
     lookups: BTreeMap<LookupId, (T, Option<Tenant>)>,
     watches: Watchers<T>,
+    pages: OpenPages<T>,
 
     // Responses that wait.
     unsynced: Unsynced<T>,
@@ -267,6 +271,7 @@ impl<T: Clone> Replica<T> {
             feeds: BTreeMap::new(),
             lookups: BTreeMap::new(),
             watches: Watchers::default(),
+            pages: OpenPages::new(),
             store_effects: Vec::new(),
         })
     }
@@ -310,6 +315,7 @@ impl<T: Clone> Replica<T> {
             + self.scans.len()
             + self.feeds.len()
             + self.lookups.len()
+            + self.pages.len()
     }
 
     /// Returns how many requests of a tenant wait in its queue.
@@ -403,7 +409,10 @@ impl<T: Clone> Replica<T> {
                     | ReplicaRequest::Mint { .. }
                     | ReplicaRequest::Vote { .. }
                     | ReplicaRequest::Apply {
-                        cause: ApplyCause::ReadRepair
+                        cause: ApplyCause::Write
+                            | ApplyCause::Restore
+                            | ApplyCause::Load
+                            | ApplyCause::ReadRepair
                             | ApplyCause::Handoff
                             | ApplyCause::AntiEntropy,
                         ..
@@ -489,6 +498,7 @@ impl<T: Clone> Replica<T> {
             StoreEvent::Repair(RepairEvent::Feed { id, page }) => {
                 out.push(self.on_feed_page(id, page))
             }
+            StoreEvent::Repair(RepairEvent::Ingested { id }) => self.on_ingested(id, out),
             StoreEvent::Repair(event) => out.push(ReplicaEffect::Repair(event)),
             StoreEvent::LookedUp { id, page } => out.extend(self.looked_up(id, page)),
             StoreEvent::FreeSpace => {
@@ -526,6 +536,10 @@ impl<T: Clone> Replica<T> {
             {
                 out.push(ReplicaEffect::Dropped { to });
             }
+        }
+
+        for page in take(&mut self.pages).into_values() {
+            out.push(ReplicaEffect::Dropped { to: page.from });
         }
 
         // Rows may now lack what this process has bound, so it goes on under new actors.

@@ -70,6 +70,10 @@ pub enum Rule {
     ResetsAreExact,
     /// The writes of an actor that has ended are refused.
     ActorsEnd,
+    /// The pages of a bulk load are refused once their session has ended.
+    PagesEnd,
+    /// A page of a bulk load is acknowledged only when its rows are committed.
+    PagesAreCommitted,
     /// A store closes a day only when it has delivered its hints.
     HintsFirst,
     /// A day is closed only when past owners have handed their partitions over.
@@ -403,6 +407,8 @@ impl Rule {
         Self::HintsStayInArea,
     ];
 
+    /// The rules of bulk loads.
+    pub const LOADS: [Self; 2] = [Self::PagesEnd, Self::PagesAreCommitted];
     /// The rules of tombstone GC.
     pub const GC: [Self; 8] = [
         Self::ActorsEnd,

@@ -82,6 +82,9 @@ pub enum DataRequest {
     /// Like `Propose`, for a write that its sender will not repeat. The node replaces an
     /// idempotency key that is refused.
     ProposeOnce(Proposal),
+    /// Store a page of a bulk load, whose objects this connection's session has made. It can be
+    /// repeated at any node and counts once. Response: `Written`, with an empty context.
+    Load(Box<super::LoadPage>),
     /// Read what the binding of an operation needs. Response: `Got`, with an excerpt or the whole
     /// object. Only a node itself makes this request, so it has no encoding.
     #[serde(skip)]

@@ -42,6 +42,7 @@ impl DataRequest {
     #[must_use]
     pub fn written_bytes(&self) -> usize {
         match self {
+            Self::Load(page) => page.bytes_count(),
             Self::Write(write) => write.delta.len(),
             Self::Operate(operate) => operate.operation.bytes_count(),
             Self::OperateOnCopy(operate) => {
@@ -83,6 +84,7 @@ impl DataRequest {
             | Self::GetPart(..)
             | Self::Numbered { .. }
             | Self::ProposeOnce(_)
+            | Self::Load(_)
             | Self::Step(_) => None,
         }
     }
@@ -105,6 +107,7 @@ impl DataRequest {
             | Self::Backup(_)
             | Self::Find(_)
             | Self::ProposeOnce(_)
+            | Self::Load(_)
             | Self::Step(_) => 0,
         }
     }
@@ -134,6 +137,7 @@ impl DataRequest {
             | Self::Watch(_)
             | Self::Backup(_)
             | Self::Find(_)
+            | Self::Load(_)
             | Self::GetPart(..) => false,
         }
     }
@@ -154,6 +158,12 @@ impl DataRequest {
             Self::Backup(request) => Subject {
                 right: Right::Read,
                 keyspace: request.keyspace(),
+                collection: None,
+                key: None,
+            },
+            Self::Load(page) => Subject {
+                right: Right::Write,
+                keyspace: page.keyspace,
                 collection: None,
                 key: None,
             },

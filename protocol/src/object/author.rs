@@ -72,6 +72,18 @@ impl Object {
         Ok(dot)
     }
 
+    /// Checks that this object has only writes of `session`, and removes nothing of other actors.
+    ///
+    /// # Errors
+    /// See `AuthorError`.
+    pub fn made_only_by(&self, session: Actor) -> Result<(), AuthorError> {
+        if self.context.max(session) == 0 {
+            return Err(AuthorError::NoDot);
+        }
+        // Content needs no check of its own, because its dots are all in the context.
+        self.check_removals(Some(session), &Context::default(), Day::NONE)
+    }
+
     /// Checks that this is the removal of an offline write, from a client that has read
     /// `presented`.
     ///

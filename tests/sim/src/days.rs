@@ -2,9 +2,9 @@
 //! what each read must show.
 //!
 //! Shape: `Users` write items and remove them, also by copies that are days old. They repeat old
-//! writes, and send some only after days. They work on a `Cluster`: the `model` of three replicas,
-//! which is fast, or the real nodes of `sim::days`. The ledger knows items only, and no contexts,
-//! because replicas purge those.
+//! writes and pages of bulk loads, and send some only after days. They work on a `Cluster`: the
+//! `model` of three replicas, which is fast, or the real nodes of `sim::days`. The ledger knows
+//! items only, and no contexts, because replicas purge those.
 //! Source: docs/design/tombstone-gc.md#how-it-is-tested. Invariant: one seed gives one history.
 
 mod ledger;
@@ -13,7 +13,7 @@ mod users;
 
 use shoal_client::session::{BoundOperation, Observed};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{Operate, QuorumMode, SessionGrant};
+use shoal_protocol::client::{LoadPage, Operate, QuorumMode, SessionGrant};
 use shoal_protocol::object::Operation;
 use shoal_protocol::time::{Day, Now};
 
@@ -39,6 +39,13 @@ pub(crate) trait Cluster {
         false
     }
     fn write_numbered(&mut self, _grant: SessionGrant, _number: u32, _operate: Operate) -> Outcome {
+        Outcome::Unknown
+    }
+    /// Draws whether an addition is a bulk load. That needs real coordinators.
+    fn draw_load(&mut self) -> bool {
+        false
+    }
+    fn load(&mut self, _grant: SessionGrant, _page: &LoadPage) -> Outcome {
         Outcome::Unknown
     }
     /// Writes without a session.

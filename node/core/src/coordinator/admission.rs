@@ -323,6 +323,7 @@ fn start_bytes(request: &DataRequest) -> usize {
         return QUANTUM_BYTES;
     }
     // A value is only copied, while a delta or a context may consist of many small parts.
-    let divisor = if matches!(request, DataRequest::Write(_)) { 1 } else { 16 };
+    let divisor =
+        if matches!(request, DataRequest::Write(_) | DataRequest::Load(_)) { 1 } else { 16 };
     QUANTUM_BYTES / 40 + request.written_bytes() / divisor + request.context_bytes()
 }

@@ -59,6 +59,9 @@ impl Op {
             DataRequest::Write(write) => {
                 Write::bound(cluster, session, write).map(|write| Self::Write(Box::new(write)))
             }
+            DataRequest::Load(page) => {
+                Write::of_page(cluster, session, &page).map(|write| Self::Write(Box::new(write)))
+            }
             DataRequest::Operate(operate) => {
                 Write::minted(cluster, operate).map(|write| Self::Write(Box::new(write)))
             }

@@ -86,7 +86,8 @@ pub(crate) fn permit(
     }
     // A restore skips the limits of objects. These protect all keyspaces of a node, so the
     // administrator of one keyspace cannot lift them.
-    if matches!(&*request, DataRequest::Write(write) if write.is_restore) {
+    let is_restore = matches!(&*request, DataRequest::Write(write) if write.is_restore);
+    if is_restore || matches!(&*request, DataRequest::Load(_)) {
         rights.check_everywhere(Right::Admin)?;
     }
     // The change of a group says on whose behalf it is made, so a client could name any user.
@@ -268,21 +269,28 @@ pub(crate) fn delta(
     let presented = open_all(cluster, &write.place, &write.contexts)?;
     let wall = cluster.now.wall;
     session_lives(session, cluster.calendar.day_at(wall))?;
-    delta.authored_by(session, &presented, cluster.calendar.horizon).map_err(|error| {
-        if error == AuthorError::NoDot {
-            RequestError::ForeignSession
-        } else {
-            RequestError::ForgedContext
-        }
-    })?;
-
-    // A date far in the future would win over all later writes until then.
-    if delta.hlc_max().is_implausible(wall) {
-        return Err(RequestError::ClockSkew {
-            ahead_ms: delta.hlc_max().wall().0.saturating_sub(wall.0),
-        });
-    }
+    delta.authored_by(session, &presented, cluster.calendar.horizon).map_err(author_error)?;
+    date(cluster, &delta)?;
     Ok(delta)
+}
+
+pub(crate) fn author_error(error: AuthorError) -> RequestError {
+    if error == AuthorError::NoDot {
+        RequestError::ForeignSession
+    } else {
+        RequestError::ForgedContext
+    }
+}
+
+/// Checks that a delta is not dated far in the future. It would win over all later writes until
+/// then.
+pub(crate) fn date(cluster: ClusterView<'_>, delta: &Object) -> Result<(), RequestError> {
+    let wall = cluster.now.wall;
+    let hlc = delta.hlc_max();
+    if hlc.is_implausible(wall) {
+        return Err(RequestError::ClockSkew { ahead_ms: hlc.wall().0.saturating_sub(wall.0) });
+    }
+    Ok(())
 }
 
 /// Checks that this node can tell the time, if a write depends on it. `expires` tells whether a

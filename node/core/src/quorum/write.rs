@@ -58,6 +58,7 @@
 //! | the key moves to other nodes meanwhile | `layout_change` | `view_changed` |
 //! | a replica is wiped after its ack | `acks` | `revoke_void_acks` |
 //! | an index needs the merged object | `read_after` | `plan_read_after` |
+//! | the write is a page of a bulk load | `loading` | `Write::of_page`, `awaits_slow_replicas` |
 //!
 //! `creating` turns a request into a `Write`, and `outcome` chooses the error of one that fails.
 //!
@@ -71,6 +72,7 @@ mod binding;
 mod creating;
 pub(crate) mod hint_authors;
 mod layout_change;
+mod loading;
 mod outcome;
 pub(crate) mod payload;
 mod read_after;
@@ -90,6 +92,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{Applied, ApplyCause, PeerResponse};
 use shoal_protocol::sorted::SortedSet;
+use shoal_protocol::time::Instant;
 use shoal_storage::invariants::{Violation, ensure};
 
 use self::acks::WriteAcks;
@@ -124,6 +127,8 @@ pub(crate) struct Write {
     relays: Relays,
     /// Set until a write with limited rights has been checked; see `restricted`.
     trial: Option<Box<PendingTrial>>,
+    /// Set once a page of a bulk load has its quorum; see `loading`.
+    page_responds_at: Option<Instant>,
     /// Set with the response, if the coordinator must hold that back; see `read_after`.
     pub(crate) read_after: Option<(Box<Place>, Scope)>,
     /// Whether the write prefers availability to the guarantee of R + W > N: it is weak or sloppy,
@@ -302,6 +307,7 @@ impl Write {
 
         match self.tally.verdict() {
             QuorumVerdict::Pending => Step::Pending,
+            QuorumVerdict::Reached if self.awaits_slow_replicas(cx) => Step::Pending,
             QuorumVerdict::Reached => self.succeed(cx),
             QuorumVerdict::Impossible if self.should_await_last_responses() => Step::Pending,
             QuorumVerdict::Impossible => self.fail(),

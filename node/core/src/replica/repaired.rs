@@ -31,7 +31,9 @@ pub struct RepairCount {
 impl Repaired {
     pub(super) fn count(&mut self, cause: ApplyCause, bytes: usize) {
         let joined = match cause {
-            ApplyCause::Write | ApplyCause::Restore | ApplyCause::Unused => return,
+            ApplyCause::Write | ApplyCause::Restore | ApplyCause::Load | ApplyCause::Unused => {
+                return;
+            }
             ApplyCause::ReadRepair => &mut self.read_repair,
             ApplyCause::Handoff => &mut self.handoff,
             ApplyCause::AntiEntropy => &mut self.anti_entropy,

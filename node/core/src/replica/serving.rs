@@ -105,6 +105,9 @@ impl<T: Clone> Replica<T> {
                 };
                 self.validate(cx, &key(place), delta, terms)
             }
+            ReplicaRequest::Apply { delta: page, cause: ApplyCause::Load, .. } => {
+                self.load(cx, page)
+            }
             ReplicaRequest::Apply { place, delta, cause } => {
                 if *cause == ApplyCause::Unused {
                     return self.free_author(cx, &key(place), delta);

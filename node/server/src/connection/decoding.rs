@@ -48,6 +48,7 @@ fn check_size(request: &ClientRequest, bytes: usize) -> Result<(), RequestError>
         ClientRequest::Batch(items) => check_batch(items),
         ClientRequest::Transaction(transaction) => transaction.check_size(),
         ClientRequest::Turn(turn) => turn.check(),
+        ClientRequest::Data(DataRequest::Load(page)) => page.check(),
         ClientRequest::Data(DataRequest::Backup(request)) => request.check_replicas_count(),
         ClientRequest::Data(DataRequest::Find(find)) => Ok(find.query.check()?),
         ClientRequest::Data(_) => Ok(()),

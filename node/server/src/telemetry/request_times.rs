@@ -140,7 +140,7 @@ pub(crate) fn operation(request: &ClientRequest) -> &'static str {
             DataRequest::Scan(_) | DataRequest::Find(_) | DataRequest::Backup(_),
         ) => "scan",
         ClientRequest::Data(DataRequest::Watch(_)) => "watch",
-        ClientRequest::Batch(_) => "batch",
+        ClientRequest::Batch(_) | ClientRequest::Data(DataRequest::Load(_)) => "batch",
         ClientRequest::Transaction(transaction) if transaction.is_read_only() => "snapshot",
         ClientRequest::Transaction(_) => "transaction",
         ClientRequest::Turn(_) => "turn",

@@ -14,7 +14,7 @@ use shoal_client::session::{BoundOperation, Observed};
 use shoal_core::gc::GcConfig;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, Operate,
+    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, LoadPage, Operate,
     QuorumMode, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
@@ -240,12 +240,23 @@ impl Sim {
         request: DataRequest,
     ) -> Option<Result<ClientResponse, RequestError>> {
         let node = self.running_node()?;
+        self.send_to(node, grant, request, WAIT)
+    }
+
+    /// Sends a request of a session to this node, and waits for so long.
+    pub(super) fn send_to(
+        &mut self,
+        node: usize,
+        grant: SessionGrant,
+        request: DataRequest,
+        wait: Duration,
+    ) -> Option<Result<ClientResponse, RequestError>> {
         let call = ClientCall {
-            deadline_ms: WAIT.as_millis() as u32,
+            deadline_ms: wait.as_millis() as u32,
             request: ClientRequest::Data(request),
         };
         let Ending::Response(response) =
-            self.attempt(node, ClientMessage::Call(grant, Box::new(call)), WAIT)?
+            self.attempt(node, ClientMessage::Call(grant, Box::new(call)), wait)?
         else {
             return None;
         };
@@ -325,6 +336,18 @@ impl Cluster for Sim {
 
     fn write_bound(&mut self, bound: &BoundOperation) -> Outcome {
         let response = self.send_as(bound.grant, DataRequest::Write(bound.request()));
+        self.outcome(response)
+    }
+
+    fn draw_load(&mut self) -> bool {
+        self.world.dice.percent(40)
+    }
+
+    fn load(&mut self, grant: SessionGrant, page: &LoadPage) -> Outcome {
+        let response = self.send_as(grant, DataRequest::Load(Box::new(page.clone())));
+        if matches!(response, Some(Ok(_))) {
+            self.world.count("pages loaded");
+        }
         self.outcome(response)
     }
 

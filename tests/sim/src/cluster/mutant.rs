@@ -64,7 +64,9 @@ impl Mutant {
             Rule::LAYOUTS.into_iter().chain(Rule::GC).chain(Rule::CONDITIONAL).chain(Rule::QUERIES);
         let rules =
             rules.chain(Rule::TRANSACTIONS).chain(Rule::PURGE).chain([Rule::ExpiryIsAWrite]);
-        Self::OUTSIDE.into_iter().chain(rules.chain(Rule::REGIONS).map(Self::Breaks))
+        Self::OUTSIDE
+            .into_iter()
+            .chain(rules.chain(Rule::REGIONS).chain(Rule::LOADS).map(Self::Breaks))
     }
 
     const OUTSIDE: [Self; 19] = [

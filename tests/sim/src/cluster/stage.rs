@@ -3,6 +3,7 @@
 //!
 //! Units: virtual time.
 
+mod loads;
 mod overlapping;
 mod regions;
 mod transactions;

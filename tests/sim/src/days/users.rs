@@ -1,8 +1,9 @@
 //! The users of a history: their sessions, their old copies, and the writes that they may send
 //! again.
 
+use shoal_client::load::LoadAuthor;
 use shoal_client::session::{BoundOperation, Intent, Observed, Session, Verdict};
-use shoal_protocol::client::{Operate, SessionGrant};
+use shoal_protocol::client::{LoadPage, LoadRow, Operate, SessionGrant};
 use shoal_protocol::object::Object;
 
 use super::ledger::{Change, Key};
@@ -20,6 +21,8 @@ pub(crate) struct Users {
     outbox: Vec<(usize, BoundOperation, Change)>,
     /// Numbered writes, whether they were sent or not.
     numbered: Vec<KeptNumbered>,
+    /// Pages of bulk loads, whether they were sent or not.
+    pages: Vec<KeptPage>,
     /// For each key, the merge of some reads, as a browser keeps it.
     copies: Vec<Object>,
 }
@@ -34,18 +37,31 @@ struct KeptNumbered {
     is_acked: bool,
 }
 
+#[derive(Debug)]
+struct KeptPage {
+    grant: SessionGrant,
+    page: LoadPage,
+    /// The index of each of its keys, and what it does there.
+    changes: Vec<(usize, Change)>,
+}
+
 impl Users {
     pub(crate) fn new(keys: Vec<Key>) -> Self {
         let copies = vec![Object::default(); keys.len()];
         let (findings, sessions, old_reads, outbox, numbered) = Default::default();
-        Self { keys, findings, sessions, old_reads, outbox, numbered, copies }
+        Self { keys, findings, sessions, old_reads, outbox, numbered, pages: Vec::new(), copies }
     }
 
     /// Does one random thing.
     pub(crate) fn step(&mut self, cluster: &mut impl Cluster) {
         let key = cluster.dice().index(self.keys.len());
         match cluster.dice().index(10) {
+            0 | 1 if cluster.draw_load() => self.load(cluster, key),
             0..=3 => self.add(cluster, key),
+            8 | 9 if !self.pages.is_empty() && cluster.draw_load() => {
+                let index = cluster.dice().index(self.pages.len());
+                self.send_page(cluster, index);
+            }
             4 | 5 => {
                 let Some(observed) = self.read(cluster, key) else { return };
                 let change =
@@ -179,6 +195,46 @@ impl Users {
         let outcome = cluster.write_numbered(write.grant, write.number, write.operate.clone());
         write.is_acked |= outcome == Outcome::Acked;
         self.keys[write.key].note(&write.change, outcome);
+    }
+
+    /// Adds an item to a key, and to some others of its keyspace, by a bulk load. Its pages are
+    /// usually sent at once.
+    fn load(&mut self, cluster: &mut impl Cluster, first: usize) {
+        let Some(grant) = cluster.session() else { return };
+        let keyspace = self.keys[first].place.keyspace;
+        let author = LoadAuthor { grant, wall: cluster.now().wall, spec: self.keys[first].spec };
+
+        let mut rows = Vec::new();
+        let mut changes = Vec::new();
+        for (index, key) in self.keys.iter_mut().enumerate() {
+            if key.place.keyspace != keyspace || (index != first && cluster.dice().percent(80)) {
+                continue;
+            }
+            let Some(change) = key.addition(cluster.dice()) else { continue };
+            let object = author.object([change.operation.clone()]).expect("the operation is valid");
+            let collection = key.place.collection.clone();
+            rows.push(LoadRow { collection, key: key.place.key.clone(), object: object.encode() });
+            changes.push((index, change));
+        }
+
+        for page in author.pages(keyspace, rows) {
+            let is_in_page = |(index, _): &&(usize, Change)| {
+                page.rows.iter().any(|row| row.key == self.keys[*index].place.key)
+            };
+            let changes = changes.iter().filter(is_in_page).cloned().collect();
+            self.pages.push(KeptPage { grant, page, changes });
+            if cluster.dice().percent(85) {
+                self.send_page(cluster, self.pages.len() - 1);
+            }
+        }
+    }
+
+    fn send_page(&mut self, cluster: &mut impl Cluster, index: usize) {
+        let KeptPage { grant, page, changes } = &self.pages[index];
+        let outcome = cluster.load(*grant, page);
+        for (key, change) in changes {
+            self.keys[*key].note(change, outcome);
+        }
     }
 
     /// Binds an operation in a session. It is usually sent at once.

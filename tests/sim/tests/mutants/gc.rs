@@ -31,6 +31,11 @@ fn accepting_the_writes_of_ended_actors_is_seen() {
 }
 
 #[test]
+fn accepting_the_pages_of_ended_sessions_is_seen() {
+    is_seen(Rule::PagesEnd);
+}
+
+#[test]
 fn removing_a_tombstone_before_its_writer_has_ended_is_seen() {
     is_seen(Rule::Storage(StorageRule::RemoversEnd));
 }

@@ -17,6 +17,7 @@ mod damage;
 mod gc;
 mod groups;
 mod histories;
+mod loads;
 mod lost_votes;
 mod minority;
 mod operating;

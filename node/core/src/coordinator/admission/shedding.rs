@@ -296,7 +296,7 @@ impl RequestClass {
                 request.scan().map(|scan| Self::Page(read(scan.keyspace, scan.r)))
             }
             DataRequest::Watch(watch) => watch.cursor.is_none().then_some(Self::NewWatch),
-            DataRequest::Backup(_) => None,
+            DataRequest::Backup(_) | DataRequest::Load(_) => None,
         }
     }
 

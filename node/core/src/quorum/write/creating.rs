@@ -156,6 +156,7 @@ impl Write {
             fallbacks,
             relays,
             trial: None,
+            page_responds_at: None,
             read_after: None,
             is_relaxed,
         })

@@ -9,6 +9,8 @@
 //!
 //! Source: docs/design/queries.md#compound-indexes-and-sums.
 
+use shoal_protocol::peer::ApplyCause;
+
 use super::Write;
 use crate::quorum::{ClusterView, Scope};
 use crate::rules::Rule;
@@ -17,6 +19,11 @@ impl Write {
     /// Sets `read_after` if an index needs it. This waits for the quorum, because an index can be
     /// created while the write is in flight.
     pub(super) fn plan_read_after(&mut self, cluster: ClusterView<'_>) {
+        // A bulk load fills keys that no client has written, so there is nothing to merge.
+        if self.content.cause == ApplyCause::Load {
+            return;
+        }
+
         // A quorum read need not see a write that is weak or counts on fallbacks. Queries promise
         // nothing for such a write until it has reached all replicas.
         let scope = self.quorum.scope;

@@ -43,7 +43,7 @@ impl Write {
         }
     }
 
-    fn expects_acks(&self) -> bool {
+    pub(super) fn expects_acks(&self) -> bool {
         !self.replicas.waiting.is_empty()
             || !self.replicas.to_retry.is_empty()
             || self.relays.is_waiting()

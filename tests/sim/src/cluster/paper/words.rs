@@ -124,6 +124,7 @@ impl Tale {
                         format!("you are behind, store {}", self.object(delta))
                     }
                     ApplyCause::Handoff => format!("you missed {}", self.object(delta)),
+                    ApplyCause::Load => "store this page".into(),
                     ApplyCause::Unused => "what you bound is not used".into(),
                     ApplyCause::AntiEntropy => format!("you lack {}", self.object(delta)),
                 }

@@ -380,7 +380,9 @@ impl World {
     /// Returns the response of a mutant that does not perform the request.
     fn mutated(&self, node: usize, request: &PeerRequest) -> Option<PeerResponse> {
         let (place, delta, cause) = match request {
-            PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause, .. }) => {
+            PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause, .. })
+                if *cause != ApplyCause::Load =>
+            {
                 (place, delta, Some(*cause))
             }
             PeerRequest::Replica(ReplicaRequest::Validate { place, delta, .. }) => {

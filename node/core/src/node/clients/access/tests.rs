@@ -136,7 +136,8 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
         DataRequest::Numbered { .. } => {
             DataRequest::ProposeOnce(Proposal { place, write: None, is_failover: false })
         }
-        DataRequest::ProposeOnce(_) | DataRequest::Step(_) => return None,
+        // A load is refused to all these callers, and has a test of its own.
+        DataRequest::ProposeOnce(_) | DataRequest::Step(_) | DataRequest::Load(_) => return None,
     })
 }
 
@@ -343,4 +344,21 @@ fn only_an_admin_of_everything_creates_keyspaces() {
         principal.check_rights(&ClientRequest::Keyspace(create.clone())).is_ok()
     };
     assert_eq!(["admin:app", "write:*", "admin:*"].map(is_allowed), [false, false, true]);
+}
+
+#[test]
+fn only_an_admin_of_everything_sends_the_pages_of_a_bulk_load() {
+    let mut rig = Rig::start();
+    let page = shoal_protocol::client::LoadPage { keyspace: rig.keyspace(), rows: Vec::new() };
+    let request = ClientRequest::Data(DataRequest::Load(Box::new(page)));
+    let code_for = |grant: &str| {
+        let principal =
+            Principal { rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
+        rig.request_as(principal, request.clone()).unwrap_err().code()
+    };
+    // The last caller is only told that its page is empty.
+    assert_eq!(
+        ["admin:app", "write:*", "admin:*"].map(code_for),
+        ["forbidden", "forbidden", "limit"]
+    );
 }
