@@ -1,6 +1,8 @@
 //! Commands for whole keyspaces: import, export, backup and restore.
 
 pub(crate) mod backup;
+mod durable;
 pub(crate) mod export;
 pub(crate) mod import;
+mod jobs;
 pub(crate) mod whole_scan;

@@ -7,6 +7,9 @@
 //! Invariant: an operator's token is sent only to the cluster that it belongs to.
 
 pub(crate) mod config;
+/// Pause before a session is requested again that a rate limit has refused.
+const SESSION_RETRY: Duration = Duration::from_millis(100);
+
 #[cfg(test)]
 pub(crate) mod samples;
 pub(crate) mod session_file;
@@ -142,6 +145,20 @@ impl Connect {
     pub(crate) async fn open_restoring(&self) -> Result<Client, Failure> {
         let url = self.url()?;
         self.connect_with(self.builder(&url)?.restoring(), &url).await
+    }
+
+    /// Returns a new session that no client uses, for a caller that binds its writes itself.
+    pub(crate) async fn new_session(&self) -> Result<shoal_client::session::Session, Failure> {
+        loop {
+            let stored = match self.open().await {
+                Err(failure) if failure.is_rate_limit() => None,
+                opened => opened?.suspend(),
+            };
+            match stored {
+                Some(stored) => return Ok(stored.resume()),
+                None => tokio::time::sleep(SESSION_RETRY).await,
+            }
+        }
     }
 
     /// Connects to `url` with a session that ends with this process.

@@ -14,7 +14,7 @@ mod catalog;
 mod chain;
 mod create;
 mod indexes;
-mod jobs;
+
 mod lock;
 mod manifest;
 mod merge;

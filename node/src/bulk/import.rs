@@ -5,23 +5,29 @@
 //! outcomes are processed in file order. An invalid or refused line is reported with its number,
 //! and the import continues. If the cluster does not respond for `RETRY_FOR`, the import ends, and
 //! the same command continues it.
+//! A keyspace that the command creates itself is filled by a bulk load instead (`first`).
 //! Invariants: lines of one key are applied in file order; repeating an import, interrupted or not,
 //! counts nothing twice (see `ledger`).
 
 mod apply;
+mod batches;
 mod chunk;
 mod decoding;
 mod documents;
 mod expiry;
+mod first;
 mod formats;
 pub(crate) mod fuzzing;
 mod input;
 mod ledger;
 mod lines;
+mod load;
 mod merged;
+mod options;
 mod plan;
 mod preview;
 mod refusal;
+mod sorting;
 mod survey;
 
 use std::cell::RefCell;
@@ -36,22 +42,24 @@ use futures_util::stream::FuturesOrdered;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use shoal_client::{Client, Condition, Keyspace, KeyspaceLayout};
-use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::time::WallTime;
+use shoal_client::{Client, Keyspace};
+use shoal_protocol::address::{Address, KeyspaceName};
+use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec};
+use shoal_protocol::error::RequestError;
 
-use crate::cluster::keyspace::name;
+use crate::cluster::keyspace::{KeyspaceSettings, name};
 use crate::connection::Connect;
 use crate::terminal::failure::{CONFIG, Failure, IMPORT};
 use crate::terminal::output::{Output, note, plural};
 use crate::terminal::progress;
 use apply::Applier;
+pub(crate) use batches::{Batches, Importer, LineBatch};
 use chunk::{LineChunk, LineEffect, LineOutcome, ValidLine};
-use formats::{FormatOptions, LineForm};
-use input::Input;
+use formats::FormatOptions;
+use input::{CheckedInput, Input};
 use ledger::{ImportProgress, Ledger};
-use lines::Lines;
-use plan::{Counters, ValuesAs};
+use lines::{LineSet, Lines};
+pub(crate) use options::ImportOptions;
 pub(crate) use refusal::is_transient;
 use survey::InputSurvey;
 
@@ -64,6 +72,7 @@ use survey::InputSurvey;
 /// documents are set. The first import adds to all other counters, so an export doubles them in its
 /// own keyspace. To set those, too, use a backup and `shoal restore --as-new`.
 #[derive(Debug, clap::Args)]
+#[command(mut_group("KeyspaceSettings", |group| group.requires("create")))]
 pub(crate) struct Args {
     /// The keyspace to write to.
     #[arg(value_parser = name)]
@@ -94,7 +103,8 @@ pub(crate) struct Args {
     /// value wins all the same.
     #[arg(long)]
     as_siblings: bool,
-    /// Acks to wait for in each write [default: the keyspace's].
+    /// Acks to wait for in each write [default: the keyspace's]. With --create, this becomes the
+    /// keyspace's setting.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     w: Option<u8>,
     /// Stop at the first line that cannot be imported. Some of the following lines may already have
@@ -106,6 +116,12 @@ pub(crate) struct Args {
     /// without it, the stream is first read to its end.
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
+    /// Create the keyspace, with the settings below. Unless it is consistent, the input is then
+    /// sorted and loaded several times as fast, on all processors. Needs the grant `admin:*`.
+    #[arg(long, requires = "resolution", conflicts_with_all = ["resume", "dry_run"], help_heading = "New keyspace")]
+    create: bool,
+    #[command(flatten, next_help_heading = "New keyspace")]
+    settings: KeyspaceSettings,
 }
 
 /// The number of lines processed so far.
@@ -125,45 +141,80 @@ pub(crate) async fn run(
     out: &mut Output,
 ) -> Result<(), Failure> {
     let client = connect.open().await?;
-    let keyspace = client.keyspace(args.keyspace.as_str()).await?;
-    check_collection(&args, &keyspace)?;
-    if args.if_absent && !keyspace.info().spec.kind.has_versions() {
-        return Err(Failure::usage(format!(
-            "--if-absent needs a consistent keyspace, and `{}` is not one",
-            args.keyspace
-        )));
-    }
-    if args.w.is_some() && keyspace.info().spec.kind.has_versions() {
-        return Err(
-            Failure::usage("a consistent keyspace always waits for a majority").hint("omit --w")
-        );
-    }
-    // A consistent keyspace keeps each document as one value.
-    args.documents &= !keyspace.info().spec.kind.has_versions();
-
-    if args.dry_run {
-        return preview::run(&args, &keyspace, client.time(), out);
-    }
-    let (input, ledger) = Input::open(&args, &scope(connect, &keyspace)?)?;
-    let mut import = Import::open(connect, client, keyspace, &ledger)?;
-    import.form = input.form;
-    import.bar = progress::bytes(input.length);
-    import.collection = args.collection.clone().map(Bytes::from);
-    import.applier.without_expiry = args.without_expiry;
-    import.applier.counters = if args.documents { Counters::Set } else { Counters::Add };
-    import.applier.has_records = args.input.columns.keys.is_empty();
-    import.applier.w = args.w;
-    import.is_strict = args.strict;
-    import.applier.values = if args.documents {
-        ValuesAs::Documents
-    } else if args.as_siblings {
-        ValuesAs::Siblings
-    } else {
-        ValuesAs::Replacements
+    let existing = match client.keyspace(args.keyspace.as_str()).await {
+        Err(error) if args.create && error.code() == "unknown_keyspace" => None,
+        found => Some(found?),
     };
-    import.applier.condition = if args.if_absent { Condition::Absent } else { Condition::Always };
+    let spec = existing
+        .as_ref()
+        .map_or_else(|| args.settings.spec(args.w), |keyspace| keyspace.info().spec);
+    check_options(&args, &spec)?;
+    // A consistent keyspace keeps each document as one value.
+    args.documents &= !spec.kind.has_versions();
+
+    let counts = match (existing, &args.resume) {
+        (Some(keyspace), _) if args.dry_run => {
+            return preview::run(&args, &keyspace, client.time(), out);
+        }
+        (Some(keyspace), Some(ledger)) => {
+            let Input { lines, form } = Input::stream(&args)?;
+            let options = ImportOptions::of_import(&args, form);
+            let importer = Importer { connect: connect.clone(), client, keyspace, options };
+            import_lines(&args, &importer, ledger, lines, None).await?
+        }
+        (existing, _) => import_checked(&args, connect, client, existing).await?,
+    };
+    report(&args, &counts, out)
+}
+
+/// Checks the whole input, and then imports it. Creates the keyspace if there is none.
+async fn import_checked(
+    args: &Args,
+    connect: &Connect,
+    client: Client,
+    existing: Option<Keyspace>,
+) -> Result<LineCounts, Failure> {
+    let input = CheckedInput::open(args)?;
+    let is_new = existing.is_none();
+    let keyspace = match existing {
+        Some(keyspace) => keyspace,
+        None => {
+            args.settings.create(&client, &args.keyspace, args.w).await?;
+            client.keyspace(args.keyspace.as_str()).await?
+        }
+    };
+
+    let ledger = input.ledger(&scope(connect, &keyspace)?);
+    let merges = !keyspace.info().spec.kind.has_versions();
+    let options = ImportOptions::of_import(args, input.form);
+    let importer = Importer { connect: connect.clone(), client, keyspace, options };
+
+    // An interrupted load goes on as one, also without `--create`: the ledger of an ordinary import
+    // does not know which counters it has added.
+    if (is_new && merges) || first::progress_dir(&ledger).exists() {
+        return first::run(args, &importer, &input, &ledger, is_new).await;
+    }
+    let is_begun = || Ok::<_, Failure>(importer.open(&ledger)?.resumed().is_some());
+    if args.create && !is_new && !is_begun()? {
+        let name = args.keyspace.clone();
+        let exists = shoal_client::Error::Request(RequestError::KeyspaceExists { name });
+        return Err(Failure::from(exists).hint("to import into it, omit --create and its settings"));
+    }
+    import_lines(args, &importer, &ledger, input.lines(args)?, Some(input.length)).await
+}
+
+/// Imports lines by ordinary writes. `length` is their bytes, if these were counted.
+async fn import_lines(
+    args: &Args,
+    importer: &Importer,
+    ledger: &Path,
+    lines: Box<dyn Read>,
+    length: Option<u64>,
+) -> Result<LineCounts, Failure> {
+    let form = importer.options.form;
+    let mut import = importer.open(ledger)?;
     if let Some(LineCounts { lines, failed, .. }) = import.resumed() {
-        let unit = input.form.unit;
+        let unit = form.unit;
         note(format_args!(
             "note: continuing after {unit} {lines}; {} failed so far",
             plural(failed, unit)
@@ -173,30 +224,38 @@ pub(crate) async fn run(
             "note: this input was imported before, so its counters are not added again; `--resume NEW_FILE` adds them",
         );
     }
-    import.survey =
-        Some(RefCell::new(InputSurvey::new(&args, input.form, import.resumed().is_none())));
-    let counts = import.run(input.lines).await?;
-    import.applier.ledger().clear()?;
+
+    import.bar = progress::bytes(length);
+    import.survey = Some(RefCell::new(InputSurvey::new(args, form, import.resumed().is_none())));
+    let counts = import.run(lines).await?;
     import.finish()?;
-    if counts.failed > 0 && import.applier.ledger().has_counted() {
-        note(
-            "note: import only the corrected rows; a changed file would add all its counters again",
-        );
-    }
     if let Some(survey) = &import.survey {
-        for text in survey.borrow().notes().iter() {
-            note(text);
-        }
+        import.note_hints(&counts, &survey.borrow());
     }
-    report(&args, &counts, out)
+    Ok(counts)
 }
 
-/// Checks that a user's rows, which name no collection, get one if the keyspace needs it.
-fn check_collection(args: &Args, keyspace: &Keyspace) -> Result<(), Failure> {
-    match (keyspace.info().spec.layout, &args.collection) {
+/// Checks that the options suit the keyspace.
+fn check_options(args: &Args, spec: &KeyspaceSpec) -> Result<(), Failure> {
+    if args.if_absent && !spec.kind.has_versions() {
+        return Err(Failure::usage(format!(
+            "--if-absent needs a consistent keyspace, and `{}` is not one",
+            args.keyspace
+        )));
+    }
+    if args.w.is_some() && spec.kind.has_versions() {
+        return Err(
+            Failure::usage("a consistent keyspace always waits for a majority").hint("omit --w")
+        );
+    }
+
+    // A user's rows name no collection, so they must get one if the keyspace needs it.
+    match (spec.layout, &args.collection) {
         _ if args.input.columns.keys.is_empty() => Ok(()),
         (KeyspaceLayout::Collection, Some(name)) => {
-            Ok(keyspace.collection(name.clone()).map(drop)?)
+            // An address also needs a key; `k` is always valid.
+            let address = Address::in_collection(args.keyspace.clone(), name.clone(), &b"k"[..]);
+            Ok(address.map(drop).map_err(shoal_client::Error::from)?)
         }
         (KeyspaceLayout::Key, None) => Ok(()),
         (KeyspaceLayout::Collection, None) => {
@@ -250,56 +309,28 @@ pub(crate) struct Import<'a> {
     applier: Applier<'a>,
     /// Shows how many bytes have been processed.
     bar: ProgressBar,
-    /// Printed before the number of a line that was not imported.
-    pub(crate) source: String,
-    /// Added to that number, if the input is a part of a longer one.
-    pub(crate) lines_before: u64,
-    /// The collection for records without one.
-    collection: Option<Bytes>,
-    is_strict: bool,
-    form: LineForm,
+    /// The number of each line in the user's input; empty if this is the whole input.
+    numbers: Vec<u64>,
+    /// The lines that a bulk load has stored. They are skipped.
+    loaded: LineSet,
     /// A restore has none.
     survey: Option<RefCell<InputSurvey>>,
 }
 
 impl<'a> Import<'a> {
-    /// Starts or continues the import whose progress is stored in `ledger_path`.
-    pub(crate) fn open(
-        connect: &'a Connect,
-        client: Client,
-        keyspace: Keyspace,
-        ledger_path: &Path,
-    ) -> Result<Self, Failure> {
-        let ledger = Ledger::open(ledger_path, &scope(connect, &keyspace)?)?;
-        let applier = Applier::new(connect, client, keyspace, ledger);
+    fn open(importer: &'a Importer, ledger: &Path) -> Result<Self, Failure> {
+        let ledger = Ledger::open(ledger, &scope(&importer.connect, &importer.keyspace)?)?;
         Ok(Self {
-            applier,
+            applier: Applier::new(importer, ledger),
             bar: ProgressBar::hidden(),
-            source: String::new(),
-            lines_before: 0,
-            collection: None,
-            is_strict: false,
-            form: LineForm::RECORDS,
+            numbers: Vec::new(),
+            loaded: LineSet::default(),
             survey: None,
         })
     }
 
-    /// Takes whatever a backup can hold: lines of any length, and all records that the cluster
-    /// refuses from other clients.
-    pub(crate) fn restore(&mut self, saved_at: WallTime, without_expiry: bool) {
-        self.applier.saved_at = saved_at;
-        self.applier.is_restore = true;
-        self.applier.without_expiry = without_expiry;
-    }
-
     fn lines<R: Read>(&self, bytes: R) -> Lines<R> {
-        if self.applier.is_restore { Lines::unlimited(bytes) } else { Lines::new(bytes) }
-    }
-
-    /// Makes the import set existing counters to the record's value instead of adding it. A restore
-    /// with `--as-new` needs that, or it would add the saved count to the present one.
-    pub(crate) const fn set_counters(&mut self) {
-        self.applier.counters = Counters::Set;
+        if self.applier.options.is_restore { Lines::unlimited(bytes) } else { Lines::new(bytes) }
     }
 
     /// Counts the records that differ from the current data, without writing.
@@ -336,8 +367,21 @@ impl<'a> Import<'a> {
 
     /// Ends the import: the same content would start from its beginning again. The counter
     /// increments stay recorded.
-    pub(crate) fn finish(&self) -> Result<(), Failure> {
+    fn finish(&self) -> Result<(), Failure> {
+        self.applier.ledger().clear()?;
         self.applier.ledger().finish()
+    }
+
+    /// Tells the user what to know about an import that has ended.
+    fn note_hints(&self, counts: &LineCounts, survey: &InputSurvey) {
+        if counts.failed > 0 && self.applier.ledger().has_counted() {
+            note(
+                "note: import only the corrected rows; a changed file would add all its counters again",
+            );
+        }
+        for text in survey.notes() {
+            note(text);
+        }
     }
 
     async fn apply_remaining<R: Read>(
@@ -371,6 +415,7 @@ impl<'a> Import<'a> {
 
     /// Reads the next chunk; no two of its lines have the same key.
     fn chunk<R: Read>(&self, lines: &mut Lines<R>) -> Result<LineChunk, Failure> {
+        let options = &self.applier.options;
         let mut chunk = LineChunk::default();
         let mut bytes = 0;
 
@@ -379,19 +424,16 @@ impl<'a> Import<'a> {
             let is_full =
                 chunk.lines.len() + chunk.outcomes.len() >= CHUNK_LINES || bytes >= CHUNK_BYTES;
             let Some(line) = lines.next()? else { break };
-            bytes += line.text.as_ref().map_or(0, String::len);
-            let mut record =
-                line.text.and_then(|text| Ok(((self.form.parse)(&text)?, hash(&text))));
-            if let Ok((Some(record), _)) = &mut record
-                && record.collection.is_none()
-            {
-                record.collection.clone_from(&self.collection);
+            if self.loaded.contains(line.number) {
+                continue;
             }
+            bytes += line.text.as_ref().map_or(0, String::len);
+            let record = line.text.and_then(|text| Ok((options.parse(&text)?, hash(&text))));
             match (record, chunk.lines.last_mut()) {
                 // A key with several types has a line for each. They are applied as one record.
                 (Ok((Some(record), _)), Some(last)) if last.continues_in(line.number, &record) => {
                     last.add_type(line.number, record);
-                    last.counters = self.applier.counters_of(&last.record);
+                    last.counters = options.counters_of(&last.record);
                 }
                 (Ok((Some(record), hash)), _) => {
                     let key = (record.collection.clone().unwrap_or_default(), record.key.clone());
@@ -402,7 +444,7 @@ impl<'a> Import<'a> {
                     if let Some(survey) = &self.survey {
                         survey.borrow_mut().add(line.number, &record);
                     }
-                    let counters = self.applier.counters_of(&record);
+                    let counters = options.counters_of(&record);
                     chunk.lines.push(ValidLine {
                         numbers: line.number..=line.number,
                         hash,
@@ -440,14 +482,14 @@ impl<'a> Import<'a> {
                 Ok(LineEffect::Obsolete) => counts.obsolete += 1,
                 Err(reason) => {
                     counts.failed += 1;
-                    let line = self.lines_before + line;
-                    self.bar.suspend(|| {
-                        note(format_args!("{}{} {line}: {reason}", self.source, self.form.unit))
-                    });
-                    if self.is_strict {
+                    let ImportOptions { source, form, is_strict, .. } = &self.applier.options;
+                    let unit = form.unit;
+                    let line = self.numbers.get(line as usize - 1).copied().unwrap_or(line);
+                    self.bar.suspend(|| note(format_args!("{source}{unit} {line}: {reason}")));
+                    if *is_strict {
                         return Err(Failure::new(
                             IMPORT,
-                            format!("{} {line} was not imported", self.form.unit),
+                            format!("{unit} {line} was not imported"),
                         ));
                     }
                 }
@@ -531,6 +573,9 @@ fn foreign_ledger(path: &Path) -> Failure {
 }
 
 const CONTINUE_HINT: &str = "nothing is lost; run the same command again to continue";
+/// Bytes of lines in a batch of a restore or a first import. The progress of an interrupted one is
+/// valid only for the same size.
+pub(crate) const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 4 << 20 };
 /// Lines per request: enough to share its cost, few enough for a response within milliseconds.
 const CHUNK_LINES: usize = 100;
 /// A chunk is closed after this many bytes; even with the longest line it fits into a frame of 16

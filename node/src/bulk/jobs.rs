@@ -1,5 +1,5 @@
-//! Runs the jobs of a backup or a restore, each on a thread of its own, so that they use all
-//! processors. The connections stay on the threads of the runtime.
+//! Runs the jobs of a backup, a restore or a first import, each on a thread of its own, so that
+//! they use all processors. The connections stay on the threads of the runtime.
 //!
 //! Invariant: when `Jobs::next` returns a failure, no job runs any more.
 

@@ -48,11 +48,22 @@ pub(crate) enum Command {
 
 /// Create a keyspace. Only --quorum, --ttl, --level and its regions can be changed later.
 #[derive(Debug, clap::Args)]
-#[command(group(clap::ArgGroup::new("resolution").required(true).args(["conflict", "consistent"])))]
+#[command(mut_group("resolution", |group| group.required(true)))]
 pub(crate) struct CreateArgs {
     /// Name: 1 to 64 of a-z 0-9 _ -
     #[arg(value_parser = name)]
     name: KeyspaceName,
+    /// Acks that a write waits for [default: a majority].
+    #[arg(long, conflicts_with = "consistent", value_parser = clap::value_parser!(u8).range(1..))]
+    w: Option<u8>,
+    #[command(flatten)]
+    settings: KeyspaceSettings,
+}
+
+// The settings of a new keyspace. `--w` is not among them, because an import has its own.
+#[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("resolution").args(["conflict", "consistent"])))]
+pub(crate) struct KeyspaceSettings {
     /// How concurrent writes to a register are resolved: keep all values as siblings, or keep the
     /// last one. `delete_wins` is `lww` for documents: a late patch does not bring a deleted one
     /// back.
@@ -60,7 +71,7 @@ pub(crate) struct CreateArgs {
     conflict: Option<ConflictArg>,
     /// Create a consistent keyspace, for unique names, locks and stock: a majority decides each
     /// write.
-    #[arg(long, conflicts_with_all = ["conflict", "r", "w", "quorum", "ttl_max", "level"])]
+    #[arg(long, conflicts_with_all = ["conflict", "r", "quorum", "ttl_max", "level"])]
     consistent: bool,
     /// How keys are distributed: all keys of a collection together and in order, or each key
     /// separately.
@@ -72,9 +83,6 @@ pub(crate) struct CreateArgs {
     /// Replies that a read waits for [default: a majority].
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     r: Option<u8>,
-    /// Acks that a write waits for [default: a majority].
-    #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
-    w: Option<u8>,
     /// Which acks count: strict, only those of the key's replicas; sloppy, also those of fallback
     /// nodes.
     #[arg(long, value_enum, default_value_t = QuorumArg::Strict)]
@@ -162,17 +170,22 @@ impl QuorumArg {
     }
 }
 
-impl CreateArgs {
-    fn spec(&self) -> KeyspaceSpec {
+impl KeyspaceSettings {
+    pub(crate) async fn create(
+        &self,
+        client: &Client,
+        name: &KeyspaceName,
+        w: Option<u8>,
+    ) -> Result<KeyspaceInfo, Failure> {
+        Ok(client.create_keyspace_in(name.as_str(), self.spec(w), self.area(name)).await?)
+    }
+
+    pub(crate) fn spec(&self, w: Option<u8>) -> KeyspaceSpec {
         let quorum = self.quorum.mode();
         let ttl_max_s = self.ttl_max;
         let merging = |conflict| KeyspaceKind::Merging { conflict, quorum, ttl_max_s };
         KeyspaceSpec {
-            class: ReplicationClass::new(
-                self.n,
-                self.r.unwrap_or(MAJORITY),
-                self.w.unwrap_or(MAJORITY),
-            ),
+            class: ReplicationClass::new(self.n, self.r.unwrap_or(MAJORITY), w.unwrap_or(MAJORITY)),
             layout: match self.layout {
                 LayoutArg::Collection => KeyspaceLayout::Collection,
                 LayoutArg::Key => KeyspaceLayout::Key,
@@ -189,11 +202,11 @@ impl CreateArgs {
         }
     }
 
-    fn area(&self) -> Option<Area> {
+    fn area(&self, keyspace: &KeyspaceName) -> Option<Area> {
         let name = self
             .area
             .clone()
-            .or_else(|| (!self.regions.is_empty()).then(|| self.name.to_string()))?;
+            .or_else(|| (!self.regions.is_empty()).then(|| keyspace.to_string()))?;
         Some(Area {
             name,
             regions: self.regions.clone(),
@@ -210,12 +223,8 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let client = connect.open().await?;
     let keyspaces = match command {
-        Command::Create(create) => {
-            vec![
-                client
-                    .create_keyspace_in(create.name.as_str(), create.spec(), create.area())
-                    .await?,
-            ]
+        Command::Create(CreateArgs { name, w, settings }) => {
+            vec![settings.create(&client, &name, w).await?]
         }
         Command::List => client.list_keyspaces().await?,
         Command::Show { name } => vec![client.show_keyspace(name.as_str()).await?],

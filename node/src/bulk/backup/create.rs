@@ -20,13 +20,13 @@ use shoal_server::json::reports::is_weak;
 use tokio::sync::Mutex;
 
 use super::catalog::{BackupSummary, Catalog};
-use super::jobs::{self, Jobs};
 use super::lock::{RepositoryLock, STALE_AFTER};
 use super::manifest::{Manifest, SavedKeyspace};
 use super::partition::{AwaitedNodes, KeyspaceBackup, ReadLimits};
 use super::repository::{Location, Repository};
 use super::writer::BackupWriter;
 use super::{check_nothing_left_out, indexes, policy, print, quotas};
+use crate::bulk::jobs::{self, Jobs};
 use crate::cluster::keyspace::name;
 use crate::cluster::layout::unaccepted_losses;
 use crate::connection::Connect;

@@ -6,13 +6,13 @@
 //! Invariant: the lock only saves work. Two writers share no part, and each checks its files before
 //! it publishes them.
 
-use std::fs::{File, TryLockError};
-use std::path::Path;
+use std::fs::File;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
 use super::repository::{LOCKS, Repository, unique_name};
+use crate::bulk::durable::lock_directory;
 use crate::terminal::failure::{BACKUP, Failure};
 
 pub(super) enum RepositoryLock {
@@ -65,17 +65,6 @@ impl RepositoryLock {
                 let _ = repository.delete(path).await;
             }
         }
-    }
-}
-
-/// Locks a directory for as long as the returned file is open; `None` if another process has locked
-/// it.
-pub(super) fn lock_directory(path: &Path) -> Result<Option<File>, Failure> {
-    let directory = File::open(path).map_err(|error| Failure::file(path, &error))?;
-    match directory.try_lock() {
-        Ok(()) => Ok(Some(directory)),
-        Err(TryLockError::WouldBlock) => Ok(None),
-        Err(TryLockError::Error(error)) => Err(Failure::file(path, &error)),
     }
 }
 

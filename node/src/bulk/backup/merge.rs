@@ -27,6 +27,7 @@ use super::chain::{KeyspaceContent, StoredRun};
 use super::manifest::Part;
 use super::repository::Repository;
 use super::writer::encoder;
+use crate::bulk::import::BATCH_BYTES;
 use crate::terminal::failure::{Failure, IO};
 
 /// The result of a merge, in batches of whole lines. All lines of a key are in the same batch.
@@ -212,9 +213,6 @@ fn stored_bytes(run: &StoredRun) -> u64 {
     run.iter().map(|(_, range)| range.end - range.start).sum()
 }
 
-/// Bytes of lines in a batch. The progress of an interrupted restore is valid only for the same
-/// size.
-pub(super) const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 4 << 20 };
 /// Runs of changes that are merged at a time.
 const FAN_IN: usize = if cfg!(test) { 3 } else { 64 };
 /// Bytes of one chunk of each run together, and the least for one request.

@@ -7,7 +7,6 @@
 mod listing;
 
 use std::error::Error;
-use std::fs::File;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,6 +23,7 @@ use object_store::{ClientConfigKey, ObjectMeta, ObjectStore, ObjectStoreExt};
 use shoal_server::os::private_files;
 
 use super::manifest::{BackupId, Manifest, Part, Unreadable};
+use crate::bulk::durable::{make_durable_directory, write_durably};
 use crate::terminal::failure::{BACKUP, CONFIG, DAMAGED, Failure, IO, SYSTEM};
 use crate::terminal::output::note;
 use listing::ListingFilter;
@@ -308,22 +308,6 @@ pub(super) async fn in_thread<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await?
-}
-
-/// Replaces a private file, and syncs it with its name. The path is absolute.
-pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let directory = path.parent().unwrap_or(path);
-    make_durable_directory(directory)?;
-    private_files::replace(path, bytes)?;
-    File::open(directory)?.sync_all()
-}
-
-/// Creates a private directory and those above it, and syncs their names. The path is absolute.
-pub(super) fn make_durable_directory(path: &Path) -> io::Result<()> {
-    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
-    make_durable_directory(parent)?;
-    private_files::make_directory(path)?;
-    File::open(parent)?.sync_all()
 }
 
 fn directory_or_s3(text: &str) -> Result<String, &'static str> {

@@ -6,12 +6,10 @@
 //! keyspace that is empty, or that holds an interrupted restore of the same backup, is written to;
 //! `ttl` is set last, because it would otherwise apply to values that have none.
 
-mod batches;
 mod placement;
 
 use std::collections::BTreeSet;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde_json::json;
 use shoal_client::{Client, Keyspace, KeyspaceChange, KeyspaceInfo};
@@ -19,16 +17,17 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::policy::ACCESS_KEYSPACE;
 use shoal_protocol::time::WallTime;
 
-use self::batches::FinishedBatches;
 use super::chain::{Chain, KeyspaceContent};
-use super::jobs::{self, Jobs};
+
 use super::manifest::BackupId;
-use super::merge::{BATCH_BYTES, MergedRecords};
+use super::merge::MergedRecords;
 use super::repository::Repository;
 use super::{
     BackupChoice, check_nothing_left_out, hint_at_intact, indexes, policy, quotas, scratch_dir,
 };
-use crate::bulk::import::{Import, LineCounts};
+use crate::bulk::durable::remove_progress;
+use crate::bulk::import::{BATCH_BYTES, Batches, ImportOptions, Importer, LineBatch, LineCounts};
+use crate::bulk::jobs;
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
 use crate::connection::session_file::state_dir;
@@ -38,7 +37,8 @@ use crate::terminal::progress;
 
 /// Write a backup into keyspaces that do not exist yet or are empty.
 ///
-/// The cluster can have any number of nodes. To continue an interrupted restore, run the same
+/// The cluster can have any number of nodes. A keyspace that the restore creates itself is filled
+/// several times as fast as an existing one. To continue an interrupted restore, run the same
 /// command again. Let clients write only after it has ended.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -59,8 +59,8 @@ pub(crate) struct Args {
     /// keyspace with --ttl-max they begin a new life instead.
     #[arg(long)]
     without_expiry: bool,
-    /// Threads that write records, each with up to 400 in flight [default: the processors, from 4
-    /// to 32].
+    /// Threads that write records, each with 4 MiB of them in flight [default: the processors, from
+    /// 4 to 32].
     #[arg(long, value_name = "COUNT", default_value_t = jobs::default_count(), hide_default_value = true, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,
     /// Check everything and print what would be done, without writing.
@@ -100,16 +100,6 @@ struct Restore<'a> {
     saved_at: WallTime,
     /// Directory with the progress of the restore.
     progress_dir: PathBuf,
-}
-
-/// What a job needs to import one batch on its own thread.
-struct Importer {
-    connect: Connect,
-    client: Client,
-    keyspace: Keyspace,
-    saved_at: WallTime,
-    without_expiry: bool,
-    as_new: bool,
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
@@ -193,8 +183,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     // The progress is deleted only at the end: until then the same command needs it to recognise
     // its own writes. An empty backup has none.
     if restore.progress_dir.exists() {
-        remove_progress(&restore.progress_dir)
-            .map_err(|error| Failure::file(&restore.progress_dir, &error))?;
+        remove_progress(&restore.progress_dir)?;
     }
 
     let LineCounts { lines, failed, .. } = all;
@@ -351,14 +340,25 @@ impl Restore<'_> {
 
         let keyspace = self.client.keyspace(into.as_str()).await?;
         let progress_dir = self.progress_dir_of(saved, keyspace.info());
-        let mut finished = FinishedBatches::open(progress_dir.clone())?;
+        let importer = self.importer(saved, keyspace.clone());
+        let mut batches = Batches::open(importer, progress_dir.clone(), self.args.jobs)?;
+        if state == TargetState::Missing {
+            batches.note_created()?;
+        }
         // Indexes come first, so that they are ready when the last record is written.
         if !self.args.as_new {
             indexes::restore(&saved.indexes, &keyspace).await?;
         }
 
-        let records = MergedRecords::start(&self.repository, saved, progress_dir);
-        self.write_batches(saved, records, &keyspace, &mut finished).await?;
+        batches.bar = progress::bytes(Some(saved.bytes)).with_message(into.to_string());
+        let mut records = MergedRecords::start(&self.repository, saved, progress_dir);
+        let mut lines_count = 0;
+        while let Some(text) = records.next().await? {
+            let first = lines_count + 1;
+            lines_count += count_lines(&text) as u64;
+            batches.add(LineBatch { text, numbers: (first..=lines_count).collect() }).await?;
+        }
+        let counts = batches.finish().await?;
 
         if !self.args.as_new {
             // Quotas come after the records, because the saved data can exceed them.
@@ -371,58 +371,7 @@ impl Restore<'_> {
             };
             self.client.set_keyspace(into.as_str(), change).await?;
         }
-        Ok(finished.lines)
-    }
-
-    /// Imports the batches that are not finished, `--jobs` at a time. No key is in two batches, so
-    /// their order does not matter.
-    async fn write_batches(
-        &self,
-        saved: &KeyspaceContent,
-        mut records: MergedRecords,
-        keyspace: &Keyspace,
-        finished: &mut FinishedBatches,
-    ) -> Result<(), Failure> {
-        let bar = progress::bytes(Some(saved.bytes)).with_message(keyspace.info().name.to_string());
-        let mut jobs = Jobs::new();
-        let mut lines_count = 0;
-        for number in 0.. {
-            let Some(batch) = records.next().await? else { break };
-            let lines_before = lines_count;
-            lines_count += count_lines(&batch) as u64;
-
-            // The merge always gives the same batches, so those of an interrupted restore are
-            // skipped. They must not count towards the rate.
-            if number < finished.count {
-                bar.inc(batch.len() as u64);
-                bar.reset_eta();
-                continue;
-            }
-
-            if jobs.len() >= self.args.jobs.into()
-                && let Some((number, lines)) = jobs.next().await?
-            {
-                finished.add(number, lines)?;
-            }
-            let importer = self.importer(keyspace);
-            let ledger = finished.ledger(number);
-            let source = format!("{}, ", saved.name);
-            let bar = bar.clone();
-            jobs.start(async move || {
-                let mut import = importer.open(&ledger)?;
-                import.source = source;
-                import.lines_before = lines_before;
-                let lines = import.run(&batch[..]).await?;
-                bar.inc(batch.len() as u64);
-                Ok((number, lines))
-            });
-        }
-
-        while let Some((number, lines)) = jobs.next().await? {
-            finished.add(number, lines)?;
-        }
-        bar.finish_and_clear();
-        Ok(())
+        Ok(counts)
     }
 
     /// Counts the records, and with `--as-new` those that differ from the current data.
@@ -434,7 +383,7 @@ impl Restore<'_> {
         let scratch = tempfile::tempdir_in(scratch_dir()?)?;
         let mut importer = None;
         if self.args.as_new {
-            importer = Some(self.importer(&self.client.keyspace(into.as_str()).await?));
+            importer = Some(self.importer(saved, self.client.keyspace(into.as_str()).await?));
         }
         let ledger = scratch.path().join("ledger");
         let import = importer.as_ref().map(|importer| importer.open(&ledger)).transpose()?;
@@ -451,15 +400,13 @@ impl Restore<'_> {
         Ok((count, import.map(|_| differing)))
     }
 
-    fn importer(&self, keyspace: &Keyspace) -> Importer {
-        Importer {
-            connect: self.connect.clone(),
-            client: self.client.clone(),
-            keyspace: keyspace.clone(),
-            saved_at: self.saved_at,
-            without_expiry: self.args.without_expiry,
-            as_new: self.args.as_new,
+    fn importer(&self, saved: &KeyspaceContent, keyspace: Keyspace) -> Importer {
+        let mut options =
+            ImportOptions::of_restore(saved.name.as_str(), self.saved_at, self.args.without_expiry);
+        if self.args.as_new {
+            options = options.setting_counters();
         }
+        Importer { connect: self.connect.clone(), client: self.client.clone(), keyspace, options }
     }
 
     /// Returns the directory with the progress for one keyspace. Another repository can have a
@@ -469,28 +416,8 @@ impl Restore<'_> {
     }
 }
 
-impl Importer {
-    fn open(&self, ledger: &Path) -> Result<Import<'_>, Failure> {
-        let mut import =
-            Import::open(&self.connect, self.client.clone(), self.keyspace.clone(), ledger)?;
-        import.restore(self.saved_at, self.without_expiry);
-        if self.as_new {
-            import.set_counters();
-        }
-        Ok(import)
-    }
-}
-
 fn count_lines(batch: &[u8]) -> usize {
     batch.split_inclusive(|byte| *byte == b'\n').count()
-}
-
-/// Renames the progress before deleting it: a restore that found half of it would apply the other
-/// half twice.
-fn remove_progress(progress_dir: &Path) -> io::Result<()> {
-    let forgotten = progress_dir.with_extension("done");
-    std::fs::rename(progress_dir, &forgotten)?;
-    std::fs::remove_dir_all(forgotten)
 }
 
 fn print(targets: &[RestoreTarget<'_>], out: &mut Output) -> Result<(), Failure> {

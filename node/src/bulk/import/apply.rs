@@ -29,9 +29,9 @@ use tokio::time::sleep;
 use super::chunk::{LineChunk, LineEffect, LineOutcome, ValidLine};
 use super::ledger::{ImportProgress, Ledger};
 use super::merged::{exceeds_alone, has_several_types};
-use super::plan::{Counters, ImportStep, ValuesAs, is_blind, siblings, steps};
+use super::plan::{ImportStep, ValuesAs, is_blind, siblings, steps};
 use super::refusal::{LineAttempt, is_forbidden, is_transient, note_error, with_code};
-use super::{RETRY_FOR, documents, expiry};
+use super::{ImportOptions, Importer, RETRY_FOR, documents, expiry};
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
 use counting::CountStep;
@@ -39,21 +39,9 @@ use counting::CountStep;
 /// Applies chunks, several concurrently.
 pub(super) struct Applier<'a> {
     connect: &'a Connect,
-    client: Client,
-    keyspace: Keyspace,
-    pub(super) counters: Counters,
-    pub(super) values: ValuesAs,
-    /// The condition of writes to a consistent keyspace.
-    pub(super) condition: Condition,
-    /// Acks that each write waits for; `None` for the keyspace's.
-    pub(super) w: Option<u8>,
-    pub(super) without_expiry: bool,
-    /// When the backup began. Values that had expired by then are from earlier backups, and may
-    /// have been deleted.
-    pub(super) saved_at: WallTime,
-    pub(super) is_restore: bool,
-    /// Whether the input has the format of an export, and is not made of a user's rows.
-    pub(super) has_records: bool,
+    pub(super) client: Client,
+    pub(super) keyspace: Keyspace,
+    pub(super) options: ImportOptions,
     /// The client that can exceed the limits, once a record has needed it.
     restoring: OnceCell<Client>,
     ledger: RefCell<Ledger>,
@@ -77,24 +65,12 @@ struct PendingLine {
 }
 
 impl<'a> Applier<'a> {
-    pub(super) fn new(
-        connect: &'a Connect,
-        client: Client,
-        keyspace: Keyspace,
-        ledger: Ledger,
-    ) -> Self {
+    pub(super) fn new(importer: &'a Importer, ledger: Ledger) -> Self {
         Self {
-            connect,
-            client,
-            keyspace,
-            counters: Counters::Add,
-            values: ValuesAs::Replacements,
-            condition: Condition::Always,
-            w: None,
-            without_expiry: false,
-            saved_at: WallTime(0),
-            is_restore: false,
-            has_records: true,
+            connect: &importer.connect,
+            client: importer.client.clone(),
+            keyspace: importer.keyspace.clone(),
+            options: importer.options.clone(),
             restoring: OnceCell::new(),
             ledger: RefCell::new(ledger),
             counting: RefCell::new(None),
@@ -105,13 +81,6 @@ impl<'a> Applier<'a> {
     /// Borrows the ledger; the borrow must not be held across an await.
     pub(super) fn ledger(&self) -> RefMut<'_, Ledger> {
         self.ledger.borrow_mut()
-    }
-
-    /// Returns the effect of a record on counters. An import that replaces values also sets the
-    /// numbers of documents.
-    pub(super) fn counters_of(&self, record: &JsonRecord) -> Counters {
-        let replaces = !self.is_restore && self.values == ValuesAs::Replacements;
-        if replaces && record.lifetime.is_some() { Counters::Set } else { self.counters }
     }
 
     /// Applies every valid line of a chunk.
@@ -131,7 +100,7 @@ impl<'a> Applier<'a> {
             open.into_iter().partition(|open| has_several_types(&open.line.record.view));
 
         for (open, why) in self.write(&self.client, open, &mut outcomes).await? {
-            if self.is_restore || open.is_over_limit {
+            if self.options.is_restore || open.is_over_limit {
                 unchecked.push(PendingLine { is_blind: false, ..open });
             } else {
                 outcomes.extend(open.line.outcomes(Err(why)));
@@ -224,9 +193,9 @@ impl<'a> Applier<'a> {
     }
 
     fn leave_out_expired(&self, open: &mut Vec<PendingLine>, outcomes: &mut Vec<LineOutcome>) {
-        let now = if self.without_expiry { self.saved_at } else { self.client.time() };
+        let now = self.options.expired_by(self.client.time());
         let conflict = self.keyspace.info().spec.conflict();
-        let without_expiry = self.without_expiry;
+        let without_expiry = self.options.without_expiry;
         for expired in open.extract_if(.., |one| {
             !expiry::prune(&mut one.line.record, conflict, now, without_expiry)
         }) {
@@ -251,7 +220,7 @@ impl<'a> Applier<'a> {
                 &open.line.record.view,
                 current.view(),
                 self.keyspace.info().spec.conflict(),
-                self.counters,
+                self.options.counters,
             );
             count += u64::from(steps.is_ok_and(|steps| steps.is_empty()).not());
         }
@@ -262,7 +231,7 @@ impl<'a> Applier<'a> {
     fn open(&self, lines: Vec<ValidLine>, refused: &mut Vec<LineOutcome>) -> Vec<PendingLine> {
         let mut open = Vec::new();
         for mut line in lines {
-            if self.values == ValuesAs::Documents
+            if self.options.values == ValuesAs::Documents
                 && let Err(why) =
                     documents::of(&line.record.view).map(|document| line.record.view = document)
             {
@@ -285,7 +254,7 @@ impl<'a> Applier<'a> {
         open
     }
 
-    fn key(&self, record: &JsonRecord) -> Result<(Key, Place), Error> {
+    pub(super) fn key(&self, record: &JsonRecord) -> Result<(Key, Place), Error> {
         let key = match &record.collection {
             Some(collection) => {
                 self.keyspace.collection(collection.clone())?.key(record.key.clone())?
@@ -293,7 +262,7 @@ impl<'a> Applier<'a> {
             None => self.keyspace.key(record.key.clone())?,
         };
         let place = key.address().place(self.keyspace.info().id);
-        Ok((if let Some(w) = self.w { key.w(w) } else { key }, place))
+        Ok((if let Some(w) = self.options.w { key.w(w) } else { key }, place))
     }
 
     /// Tries to apply every line, in order.
@@ -305,8 +274,9 @@ impl<'a> Applier<'a> {
         let conflict = match self.keyspace.info().spec.kind {
             KeyspaceKind::Merging { conflict, .. } => conflict,
             KeyspaceKind::Consistent => {
-                let puts =
-                    lines.iter().map(|open| put_versioned(open, self.condition, self.is_restore));
+                let puts = lines.iter().map(|open| {
+                    put_versioned(open, self.options.condition, self.options.is_restore)
+                });
                 return join_all(puts).await.into_iter().collect();
             }
         };
@@ -321,13 +291,13 @@ impl<'a> Applier<'a> {
         for (at, open) in
             lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>()
         {
-            let mut steps = self.values.record_steps(
+            let mut steps = self.options.values.record_steps(
                 &open.line.record,
                 current(at),
                 conflict,
                 open.line.counters,
             );
-            if self.values == ValuesAs::Siblings {
+            if self.options.values == ValuesAs::Siblings {
                 let read = snapshots[at].as_ref().filter(|_| !conflict.is_lww());
                 let has_edits = |path: &[String]| read.is_some_and(|read| read.has_edits(path));
                 steps = steps
@@ -371,15 +341,16 @@ impl<'a> Applier<'a> {
                     add(&mut batch, &lines[*at].key, snapshots[*at].as_ref(), step.operation());
                 }
                 for ((at, _), response) in some.iter().zip(send(batch).await?) {
-                    note_error(&mut tried[*at], response.err(), self.is_restore)?;
+                    note_error(&mut tried[*at], response.err(), self.options.is_restore)?;
                 }
             }
             self.count(client, lines, counts, &mut tried).await?;
         }
 
         // A limit may be exceeded only for an exported record that is too large by itself.
-        let may_exceed =
-            |at: usize| self.has_records && exceeds_alone(&lines[at].line.record.view, current(at));
+        let may_exceed = |at: usize| {
+            self.options.has_records && exceeds_alone(&lines[at].line.record.view, current(at))
+        };
         let results = tried.into_iter().enumerate().map(|(at, tried)| match tried {
             Some(LineAttempt::OverLimit(why)) if !may_exceed(at) => LineAttempt::Bad(why),
             Some(tried) => tried,
@@ -404,7 +375,8 @@ impl<'a> Applier<'a> {
         }
 
         // A weak import repeats the reads that found no quorum, with one replica.
-        let is_weak = self.w.is_some() && self.keyspace.info().spec.is_relaxed_write(self.w, None);
+        let is_weak = self.options.w.is_some()
+            && self.keyspace.info().spec.is_relaxed_write(self.options.w, None);
         let (failed, mut responses): (Vec<_>, Vec<_>) =
             to_read.into_iter().zip(send(batch).await?).partition(|(_, response)| {
                 is_weak
@@ -423,9 +395,9 @@ impl<'a> Applier<'a> {
                 Ok(BatchResponse::Read(snapshot)) => snapshots[at] = Some(*snapshot),
                 Ok(BatchResponse::Written(_)) => {
                     let error = Error::Protocol { reason: "unexpected response to a read".into() };
-                    note_error(&mut tried[at], Some(error), self.is_restore)?;
+                    note_error(&mut tried[at], Some(error), self.options.is_restore)?;
                 }
-                Err(error) => note_error(&mut tried[at], Some(error), self.is_restore)?,
+                Err(error) => note_error(&mut tried[at], Some(error), self.options.is_restore)?,
             }
         }
         Ok(snapshots)
@@ -483,5 +455,5 @@ async fn send(batch: Batch) -> Result<Vec<Result<BatchResponse, Error>>, Failure
 
 const SEVERAL_TYPES: &str = "error[forbidden]: only the last of several types was written; the others need the grant `admin:*`";
 const BEYOND_LIMITS: &str = "error[limit]: the record exceeds the limits of a key; writing all of it needs the grant `admin:*`";
-const PAUSE_FIRST: Duration = Duration::from_millis(100);
-const PAUSE_LONGEST: Duration = Duration::from_secs(5);
+pub(super) const PAUSE_FIRST: Duration = Duration::from_millis(100);
+pub(super) const PAUSE_LONGEST: Duration = Duration::from_secs(5);

@@ -46,9 +46,7 @@ impl ValidLine {
 
     /// Returns whether a line follows this one directly, and has another type of the same key.
     pub(super) fn continues_in(&self, number: u64, record: &JsonRecord) -> bool {
-        number == self.numbers.end() + 1
-            && (&record.collection, &record.key) == (&self.record.collection, &self.record.key)
-            && types_of(&self.record.view).iter().all(|known| tag(known) != tag(&record.view))
+        number == self.numbers.end() + 1 && is_further_type(&self.record, record)
     }
 
     /// Takes in the next line, which has another type of the same key.
@@ -71,6 +69,12 @@ impl ValidLine {
     ) -> impl Iterator<Item = LineOutcome> {
         self.numbers.clone().map(move |number| (number, outcome.clone()))
     }
+}
+
+/// Returns whether `next` has the key of `record`, and a type that it lacks.
+pub(super) fn is_further_type(record: &JsonRecord, next: &JsonRecord) -> bool {
+    (&next.collection, &next.key) == (&record.collection, &record.key)
+        && types_of(&record.view).iter().all(|known| tag(known) != tag(&next.view))
 }
 
 /// The number of a line, and the reason if it was not imported.

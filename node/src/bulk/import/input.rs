@@ -20,8 +20,18 @@ use crate::terminal::progress;
 pub(super) struct Input {
     pub(super) lines: Box<dyn Read>,
     pub(super) form: LineForm,
-    /// The bytes of the lines, if they were counted.
-    pub(super) length: Option<u64>,
+}
+
+/// An input that was converted once, and can be read again.
+pub(super) struct CheckedInput {
+    file: File,
+    pub(super) form: LineForm,
+    /// The bytes of its lines.
+    pub(super) length: u64,
+    /// The hash of its lines, and of the options that say where they go.
+    hash: blake3::Hash,
+    /// The directory with the ledgers of all imports.
+    imports: PathBuf,
 }
 
 impl Input {
@@ -34,48 +44,54 @@ impl Input {
         )
     }
 
-    /// Opens the input, and returns the file for its progress. A stream is first copied to its end,
-    /// because that file is named after the content; with `--resume` it is read as it arrives.
-    pub(super) fn open(args: &Args, scope: &str) -> Result<(Self, PathBuf), Failure> {
-        if let Some(ledger) = args.resume.clone() {
-            return Ok((Self::stream(args)?, ledger));
-        }
+    fn of(bytes: Box<dyn Read>, args: &Args) -> Result<Self, Failure> {
+        let lines = decoding::text(bytes).and_then(|text| formats::lines(text, &args.input));
+        let (lines, form) = lines.map_err(|error| unreadable(args, &error))?;
+        Ok(Self { lines, form })
+    }
+}
 
+impl CheckedInput {
+    /// Reads the input to its end. A stream is copied to a temporary file first.
+    pub(super) fn open(args: &Args) -> Result<Self, Failure> {
         let elsewhere = |failure: Failure| {
             failure.hint(
                 "the import keeps its progress there; set XDG_STATE_HOME, or use --resume FILE",
             )
         };
-        let imports = state_dir().map_err(elsewhere)?.join("imports");
+        let imports = std::path::absolute(state_dir().map_err(elsewhere)?)?.join("imports");
         private_files::make_directory(&imports)
             .map_err(|error| elsewhere(Failure::file(&imports, &error)))?;
-        let mut file = match open_file(args)? {
+        let file = match open_file(args)? {
             Some(file) if file.metadata()?.is_file() => file,
             Some(mut stream) => spool(&mut stream, &imports)?,
             None => spool(&mut io::stdin(), &imports)?,
         };
 
-        // The name is derived from the records and their destination, so it does not depend on the
-        // compression.
+        // The lines are hashed instead of the file, so that its compression does not matter.
         let mut hasher = blake3::Hasher::new();
-        hasher.update(scope.as_bytes());
         hasher.update(args.collection.as_deref().unwrap_or_default().as_bytes());
         hasher.update(if args.documents { &b"documents"[..] } else { &[] });
         let bar = progress::bytes(Some(file.metadata()?.len())).with_message("checking");
-        let mut lines = Self::of(Box::new(bar.wrap_read(file.try_clone()?)), args)?.lines;
+        let Input { mut lines, form } =
+            Input::of(Box::new(bar.wrap_read(file.try_clone()?)), args)?;
         let length = io::copy(&mut lines, &mut Hashing(&mut hasher));
         bar.finish_and_clear();
         let length = length.map_err(|error| unreadable(args, &error))?;
-        let name: String = hasher.finalize().to_hex().chars().take(NAME_DIGITS).collect();
-
-        file.rewind()?;
-        Ok((Self { length: Some(length), ..Self::of(Box::new(file), args)? }, imports.join(name)))
+        Ok(Self { file, form, length, hash: hasher.finalize(), imports })
     }
 
-    fn of(bytes: Box<dyn Read>, args: &Args) -> Result<Self, Failure> {
-        let lines = decoding::text(bytes).and_then(|text| formats::lines(text, &args.input));
-        let (lines, form) = lines.map_err(|error| unreadable(args, &error))?;
-        Ok(Self { lines, form, length: None })
+    /// Returns the lines from their beginning. Earlier readers must not be used any more.
+    pub(super) fn lines(&self, args: &Args) -> Result<Box<dyn Read>, Failure> {
+        let mut file = self.file.try_clone()?;
+        file.rewind()?;
+        Ok(Input::of(Box::new(file), args)?.lines)
+    }
+
+    /// Returns the file for the progress of importing this input into `scope`.
+    pub(super) fn ledger(&self, scope: &str) -> PathBuf {
+        let name = blake3::hash(format!("{scope} {}", self.hash).as_bytes()).to_hex();
+        self.imports.join(&name[..NAME_DIGITS])
     }
 }
 

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use shoal_client::BoundOperation;
+use shoal_client::load::LoadAuthor;
 use shoal_protocol::codec;
 use shoal_server::os::private_files;
 
@@ -63,6 +64,14 @@ pub(super) enum Counted {
     Done,
 }
 
+/// A batch whose pages may have been sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct BegunLoad {
+    pub(super) author: LoadAuthor,
+    /// The blake3 hash of its objects.
+    pub(super) hash: [u8; 32],
+}
+
 #[derive(Serialize, Deserialize)]
 enum LedgerEntry {
     Head {
@@ -76,6 +85,9 @@ enum LedgerEntry {
     Refused(CountId),
     /// The acknowledged operations that set counters are forgotten.
     Cleared,
+    BegunLoad(BegunLoad),
+    /// A bulk load has added all counters of the input.
+    AllCounted,
 }
 
 /// The file with an import's progress.
@@ -85,6 +97,8 @@ pub(super) struct Ledger {
     file: File,
     counted: BTreeMap<CountId, Counted>,
     progress: Option<ImportProgress>,
+    is_all_counted: bool,
+    begun_load: Option<BegunLoad>,
 }
 
 impl Ledger {
@@ -111,8 +125,14 @@ impl Ledger {
         // Replay the complete entries.
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(|error| Failure::file(path, &error))?;
-        let mut ledger =
-            Self { path: path.to_owned(), file, counted: BTreeMap::new(), progress: None };
+        let mut ledger = Self {
+            path: path.to_owned(),
+            file,
+            counted: BTreeMap::new(),
+            progress: None,
+            is_all_counted: false,
+            begun_load: None,
+        };
         let mut valid = 0;
         while let Some((entry, length)) = entry_at(&bytes[valid..]) {
             ledger
@@ -140,12 +160,28 @@ impl Ledger {
     }
 
     pub(super) fn has_counted(&self) -> bool {
-        self.counted.keys().any(|id| !id.sets)
+        self.is_all_counted || self.counted.keys().any(|id| !id.sets)
     }
 
     /// Returns the state of an operation.
     pub(super) fn counted(&self, id: &CountId) -> Option<&Counted> {
-        self.counted.get(id)
+        if self.is_all_counted && !id.sets { Some(&Counted::Done) } else { self.counted.get(id) }
+    }
+
+    pub(super) const fn begun_load(&self) -> Option<BegunLoad> {
+        self.begun_load
+    }
+
+    /// Stores the author of a batch before its pages are sent.
+    pub(super) fn begin_load(&mut self, begun: BegunLoad) -> Result<(), Failure> {
+        self.begun_load = Some(begun);
+        self.write(&[LedgerEntry::BegunLoad(begun)])
+    }
+
+    /// Marks all additions of the input as done.
+    pub(super) fn note_all_counted(&mut self) -> Result<(), Failure> {
+        self.is_all_counted = true;
+        self.write(&[LedgerEntry::AllCounted])
     }
 
     /// Stores operations before they are sent.
@@ -210,6 +246,8 @@ impl Ledger {
             (LedgerEntry::Refused(id), None) => _ = self.counted.remove(&id),
             (LedgerEntry::Settled(progress), None) => self.progress = Some(progress),
             (LedgerEntry::Finished, None) => self.progress = None,
+            (LedgerEntry::BegunLoad(begun), None) => self.begun_load = Some(begun),
+            (LedgerEntry::AllCounted, None) => self.is_all_counted = true,
             (LedgerEntry::Cleared, None) => {
                 self.counted.retain(|id, counted| !id.sets || *counted != Counted::Done)
             }
@@ -228,11 +266,17 @@ impl Ledger {
             bytes.extend_from_slice(&entry_bytes);
         }
 
-        // Only a bound operation must be durable before the import goes on. The loss of any other
-        // entry repeats work that is safe to repeat.
-        let needs_sync = entries
-            .iter()
-            .any(|entry| matches!(entry, LedgerEntry::Head { .. } | LedgerEntry::Bound(..)));
+        // What keeps counters from being added twice must be durable before the import goes on. The
+        // loss of any other entry repeats work that is safe to repeat.
+        let needs_sync = entries.iter().any(|entry| {
+            matches!(
+                entry,
+                LedgerEntry::Head { .. }
+                    | LedgerEntry::Bound(..)
+                    | LedgerEntry::BegunLoad(_)
+                    | LedgerEntry::AllCounted
+            )
+        });
         let written = file
             .write_all(&bytes)
             .and_then(|()| if needs_sync { file.sync_data() } else { Ok(()) });

@@ -125,6 +125,38 @@ impl<R: Read> Lines<R> {
     }
 }
 
+/// Numbers of lines, with one bit for each line of the input.
+#[derive(Default)]
+pub(super) struct LineSet(Vec<u64>);
+
+impl LineSet {
+    pub(super) fn insert(&mut self, number: u64) {
+        let word = (number / 64) as usize;
+        if word >= self.0.len() {
+            self.0.resize(word + 1, 0);
+        }
+        self.0[word] |= 1 << (number % 64);
+    }
+
+    pub(super) fn contains(&self, number: u64) -> bool {
+        self.0.get((number / 64) as usize).is_some_and(|word| word & (1 << (number % 64)) != 0)
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.0.iter().map(|word| u64::from(word.count_ones())).sum()
+    }
+}
+
+impl FromIterator<u64> for LineSet {
+    fn from_iter<I: IntoIterator<Item = u64>>(numbers: I) -> Self {
+        let mut set = Self::default();
+        for number in numbers {
+            set.insert(number);
+        }
+        set
+    }
+}
+
 /// Removes the line end, and the byte order mark that Windows programs write before the first line.
 fn bare(line: &str) -> &str {
     line.trim_start_matches('\u{feff}').trim_end()

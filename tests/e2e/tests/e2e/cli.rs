@@ -27,6 +27,7 @@ mod http;
 mod https;
 mod import;
 mod life;
+mod loads;
 mod locked_commands;
 mod members;
 mod modes;

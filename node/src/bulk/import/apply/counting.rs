@@ -4,15 +4,14 @@
 
 use futures_util::future::join_all;
 use shoal_client::session::{BindError, Intent, Observed, Session, Verdict};
-use shoal_client::{BoundOperation, Client, Error, StoredSession};
+use shoal_client::{BoundOperation, Client, Error};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::SessionGrant;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Operation;
 use shoal_protocol::time::{Instant, Now};
-use tokio::time::sleep;
 
-use super::{Applier, PAUSE_FIRST, PendingLine};
+use super::{Applier, PendingLine};
 use crate::bulk::import::chunk::rounds;
 use crate::bulk::import::ledger::{CountId, Counted};
 use crate::bulk::import::plan::ImportStep;
@@ -45,7 +44,7 @@ impl Applier<'_> {
                 match known {
                     Some(Counted::Done) => {}
                     Some(Counted::Bound(bound)) => {
-                        sending.push((*at, *id, BoundOperation { w: self.w, ..*bound }))
+                        sending.push((*at, *id, BoundOperation { w: self.options.w, ..*bound }))
                     }
                     None => match self.bind(&lines[*at].place, &step.operation()).await? {
                         Ok(bound) => {
@@ -80,13 +79,13 @@ impl Applier<'_> {
                     }
                     // An earlier attempt may be stored, and later totals of the session include
                     // this addition.
-                    Err(error) if concerns_only_line(&error, self.is_restore) => {
+                    Err(error) if concerns_only_line(&error, self.options.is_restore) => {
                         tried[at] = Some(LineAttempt::refused(
                             &error,
                             format!("{}; the addition counts at most once", with_code(&error)),
                         ))
                     }
-                    Err(error) => note_error(&mut tried[at], Some(error), self.is_restore)?,
+                    Err(error) => note_error(&mut tried[at], Some(error), self.options.is_restore)?,
                 }
             }
             self.ledger().done(&done)?;
@@ -112,7 +111,7 @@ impl Applier<'_> {
                     spec,
                     operation,
                     observed,
-                    w: self.w,
+                    w: self.options.w,
                     quorum: None,
                     level: None,
                 };
@@ -139,13 +138,8 @@ impl Applier<'_> {
         if self.counting.borrow().as_ref().map(Session::grant) != over {
             return Ok(());
         }
-        let stored = loop {
-            match self.connect.open().await {
-                Err(failure) if failure.is_rate_limit() => sleep(PAUSE_FIRST).await,
-                opened => break opened?.suspend(),
-            }
-        };
-        *self.counting.borrow_mut() = stored.map(StoredSession::resume);
+        let session = self.connect.new_session().await?;
+        *self.counting.borrow_mut() = Some(session);
         Ok(())
     }
 }

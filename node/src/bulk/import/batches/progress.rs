@@ -1,4 +1,4 @@
-//! The stored progress of a restore into one keyspace.
+//! The stored progress of a restore or a first import into one keyspace.
 //!
 //! Shape: each batch of records is one import, with a ledger of its own. Several run at a time. A
 //! small file counts those that have finished without a gap, so neither memory nor disk grows with
@@ -10,14 +10,15 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
-use crate::bulk::backup::lock::lock_directory;
-use crate::bulk::backup::repository::{make_durable_directory, write_durably};
+use crate::bulk::durable::{lock_directory, make_durable_directory, write_durably};
 use crate::bulk::import::LineCounts;
 use crate::terminal::failure::Failure;
 
 pub(super) struct FinishedBatches {
     directory: PathBuf,
     _lock: File,
+    /// Whether the batches are sent as pages of a bulk load.
+    pub(super) is_load: bool,
     pub(super) count: u64,
     pub(super) lines: LineCounts,
     /// The batches that have finished before an earlier one. After an interruption they are run
@@ -32,7 +33,7 @@ impl FinishedBatches {
         make_durable_directory(&directory).map_err(fail)?;
         let taken = || {
             fail(io::Error::other(
-                "another process is running the same restore; wait for it, or stop it",
+                "another process is running the same command; wait for it, or stop it",
             ))
         };
         let lock = lock_directory(&directory)?.ok_or_else(taken)?;
@@ -40,7 +41,15 @@ impl FinishedBatches {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Default::default(),
             read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(fail)?,
         };
-        Ok(Self { directory, _lock: lock, count, lines, early: BTreeMap::new() })
+        let is_load = directory.join(LOAD).try_exists().map_err(fail)?;
+        Ok(Self { directory, _lock: lock, is_load, count, lines, early: BTreeMap::new() })
+    }
+
+    /// Stores that the batches are sent as pages. No batch may have begun.
+    pub(super) fn begin_load(&mut self) -> Result<(), Failure> {
+        self.is_load = true;
+        write_durably(&self.directory.join(LOAD), &[])
+            .map_err(|error| Failure::file(&self.directory, &error))
     }
 
     /// Returns the ledger of a batch. They are numbered from 0.
@@ -68,6 +77,7 @@ impl FinishedBatches {
 }
 
 const FINISHED: &str = "finished.json";
+const LOAD: &str = "load";
 
 #[cfg(test)]
 mod tests {

@@ -61,7 +61,7 @@ fn an_imported_export_is_exported_unchanged() {
 }
 
 /// Returns the records of documents that concurrent or many writes have made.
-fn merged_records(has_siblings: bool) -> Vec<Value> {
+pub(super) fn merged_records(has_siblings: bool) -> Vec<Value> {
     let map = |fields: Value| json!({ "type": "map", "value": fields });
     let values =
         [json!({ "json": "z", "expires_at": 32_503_680_000_000_u64 }), json!({ "json": "a" })];

@@ -1,0 +1,111 @@
+//! How an import or a restore reads its lines and writes its records.
+
+use bytes::Bytes;
+use shoal_client::Condition;
+use shoal_protocol::time::WallTime;
+use shoal_server::json::record::JsonRecord;
+
+use super::Args;
+use super::formats::LineForm;
+use super::plan::{Counters, ValuesAs};
+
+#[derive(Clone)]
+pub(crate) struct ImportOptions {
+    pub(super) form: LineForm,
+    /// Printed before the number of a line that was not imported.
+    pub(super) source: String,
+    /// The collection for records without one.
+    collection: Option<Bytes>,
+    /// Whether the first line that cannot be imported ends the import.
+    pub(super) is_strict: bool,
+    /// Whether the input has the format of an export, and is not made of a user's rows.
+    pub(super) has_records: bool,
+
+    pub(super) counters: Counters,
+    pub(super) values: ValuesAs,
+    /// The condition of writes to a consistent keyspace.
+    pub(super) condition: Condition,
+    /// Acks that each write waits for; `None` for the keyspace's.
+    pub(super) w: Option<u8>,
+    pub(super) without_expiry: bool,
+
+    /// A restore takes whatever a backup can hold: lines of any length, and all records that the
+    /// cluster refuses from other clients.
+    pub(super) is_restore: bool,
+    /// When the backup began. Values that had expired by then are from earlier backups, and may
+    /// have been deleted.
+    saved_at: WallTime,
+}
+
+impl ImportOptions {
+    pub(super) fn of_import(args: &Args, form: LineForm) -> Self {
+        let values = if args.documents {
+            ValuesAs::Documents
+        } else if args.as_siblings {
+            ValuesAs::Siblings
+        } else {
+            ValuesAs::Replacements
+        };
+        Self {
+            form,
+            source: String::new(),
+            collection: args.collection.clone().map(Bytes::from),
+            is_strict: args.strict,
+            has_records: args.input.columns.keys.is_empty(),
+            counters: if args.documents { Counters::Set } else { Counters::Add },
+            values,
+            condition: if args.if_absent { Condition::Absent } else { Condition::Always },
+            w: args.w,
+            without_expiry: args.without_expiry,
+            is_restore: false,
+            saved_at: WallTime(0),
+        }
+    }
+
+    /// Returns the options for the records of the keyspace `name` in a backup.
+    pub(crate) fn of_restore(name: &str, saved_at: WallTime, without_expiry: bool) -> Self {
+        Self {
+            form: LineForm::RECORDS,
+            source: format!("{name}, "),
+            collection: None,
+            is_strict: false,
+            has_records: true,
+            counters: Counters::Add,
+            values: ValuesAs::Replacements,
+            condition: Condition::Always,
+            w: None,
+            without_expiry,
+            is_restore: true,
+            saved_at,
+        }
+    }
+
+    /// Sets existing counters to the record's value instead of adding it. A restore over existing
+    /// data needs that, or it would add the saved count to the present one.
+    pub(crate) fn setting_counters(self) -> Self {
+        Self { counters: Counters::Set, ..self }
+    }
+
+    /// Returns the record of a line; `None` for an obsolete row.
+    pub(super) fn parse(&self, text: &str) -> Result<Option<JsonRecord>, String> {
+        let mut record = (self.form.parse)(text)?;
+        if let Some(record) = &mut record
+            && record.collection.is_none()
+        {
+            record.collection.clone_from(&self.collection);
+        }
+        Ok(record)
+    }
+
+    /// Returns the time by which a value must have expired to be left out.
+    pub(super) const fn expired_by(&self, now: WallTime) -> WallTime {
+        if self.without_expiry { self.saved_at } else { now }
+    }
+
+    /// Returns the effect of a record on counters. An import that replaces values also sets the
+    /// numbers of documents.
+    pub(super) fn counters_of(&self, record: &JsonRecord) -> Counters {
+        let replaces = !self.is_restore && self.values == ValuesAs::Replacements;
+        if replaces && record.lifetime.is_some() { Counters::Set } else { self.counters }
+    }
+}
