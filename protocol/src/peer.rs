@@ -400,6 +400,9 @@ pub enum NodeRequest {
         synced: Option<SyncedStore>,
         /// The sender's trusted time (docs/design/membership.md#trusted-time).
         trusted_wall: Option<WallTime>,
+        /// Whether the sender has reason to think that its clock is behind. If not, a `wall` that
+        /// seems to be behind was only delayed (docs/design/membership.md#clocks).
+        may_be_behind: bool,
     },
     /// Join this cluster metadata. Response: `Metadata`, with the result once it is durable, or the
     /// refusal `UnknownView` if the receiver lacks the base of the difference.

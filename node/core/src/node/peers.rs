@@ -61,7 +61,8 @@ impl Node {
     /// Returns the request that compares the cluster metadata, and tells the other node the time
     /// and how far the store is synced.
     pub(super) fn compare_metadata_request(&self, fingerprint: MetadataId) -> PeerRequest {
-        let ClockReport { wall, agreed, trusted } = self.cluster.peers.clocks.report();
+        let ClockReport { wall, agreed, trusted, may_be_behind } =
+            self.cluster.peers.clocks.report();
         let held = self.replica.store().synced();
         let synced = SyncedStore {
             boot_nonce: self.config.boot_nonce,
@@ -74,6 +75,7 @@ impl Node {
             agreed_wall: agreed,
             synced: Some(synced),
             trusted_wall: trusted,
+            may_be_behind,
         })
     }
 
@@ -227,13 +229,15 @@ impl Node {
                 agreed_wall,
                 synced,
                 trusted_wall,
+                may_be_behind,
             } => {
                 // This request is sent regularly, so it also carries the sender's clock and the
                 // position of its write-ahead log.
                 if let Some(synced) = &synced {
                     self.directory_check.note_synced(synced);
                 }
-                let report = ClockReport { wall, agreed: agreed_wall, trusted: trusted_wall };
+                let report =
+                    ClockReport { wall, agreed: agreed_wall, trusted: trusted_wall, may_be_behind };
                 self.cluster.peers.clocks.heard(peer.from, report, now.instant);
                 self.follow_clocks(now.instant);
                 return self.on_metadata_request(

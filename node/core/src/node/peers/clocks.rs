@@ -12,6 +12,11 @@
 //! - If that decides nothing either, the time is *disputed*, and the node refuses writes that
 //!   depend on it.
 //!
+//! Smaller differences are not corrected, but make each last-write-wins put begin with a read
+//! (`differed_lately`). A report that has waited on a busy link looks like a clock that is behind,
+//! and must not add these reads to an overload. But no delay makes a clock seem ahead. So a node
+//! that really is behind sees that the others are ahead, and says so in its reports.
+//!
 //! Most clocks can also be wrong together. Steps that cannot be undone therefore go by the *trusted
 //! time*, which follows a jump only after a while (`trust`).
 //!
@@ -56,10 +61,14 @@ pub(crate) struct Clocks {
     confirmed_until: Option<WallTime>,
     /// The clock in use when the connected clients were told the time.
     welcomed: i64,
-    /// Whether another node's clock differs from this node's by more than `CLOSE_MS`.
-    differs: bool,
+    /// Whether another node's clock is ahead of this node's by more than `CLOSE_MS`.
+    is_behind: bool,
     /// When that was last so, or this node's clock was set.
-    differed_at: Option<Instant>,
+    was_behind_at: Option<Instant>,
+    /// Whether another node's clock seems as much behind this node's, and that node agrees.
+    is_other_behind: bool,
+    /// When such a report was last ignored, because it may have been late.
+    ignored_at: Option<Instant>,
     /// `None` until the cluster is formed.
     trusted: Option<TrustedTime>,
     first_agreed: FirstAgreedClock,
@@ -90,6 +99,8 @@ struct NodeClock {
     trusted: Option<i64>,
     /// When another node's report has arrived.
     heard_at: Instant,
+    /// See `ClockReport`.
+    may_be_behind: bool,
 }
 
 /// The times that a node sends to others.
@@ -100,6 +111,8 @@ pub(crate) struct ClockReport {
     /// The time according to the last majority that it has seen.
     pub(crate) agreed: Option<WallTime>,
     pub(crate) trusted: Option<WallTime>,
+    /// Whether it has lately seen a clock that is ahead of its own, or its own was set.
+    pub(crate) may_be_behind: bool,
 }
 
 impl NodeClock {
@@ -132,8 +145,8 @@ impl Clocks {
         // A change of the offset means that the wall clock was set.
         let step_ms = shows - self.own.shows;
         self.last = now;
-        if self.differs || step_ms.unsigned_abs() > CLOSE_MS {
-            self.differed_at = Some(now.instant);
+        if self.is_behind || step_ms.unsigned_abs() > CLOSE_MS {
+            self.was_behind_at = Some(now.instant);
         }
         if step_ms.unsigned_abs() > OFF_MS && self.others.is_empty() {
             // The correction was for the clock as it was before.
@@ -157,6 +170,7 @@ impl Clocks {
             wall,
             agreed: self.own.agreed.map(|agreed| wall_at(agreed, instant)),
             trusted: self.trusted(instant),
+            may_be_behind: self.was_behind_lately(instant),
         }
     }
 
@@ -168,12 +182,16 @@ impl Clocks {
         // A report that was delayed looks like a clock that is behind. Such reports are ignored for
         // a while, so that busy links cannot set the time back.
         if known.is_some_and(|known| self.may_be_late(known, shows, now)) {
-            self.differed_at = Some(now);
+            if report.may_be_behind {
+                self.ignored_at = Some(now);
+            }
             return;
         }
         let agreed = report.agreed.map(|wall| at_zero(wall, now));
         let trusted = report.trusted.map(|wall| at_zero(wall, now));
-        self.others.insert(node, NodeClock { shows, agreed, trusted, heard_at: now });
+        let may_be_behind = report.may_be_behind;
+        self.others
+            .insert(node, NodeClock { shows, agreed, trusted, heard_at: now, may_be_behind });
         self.compare();
     }
 
@@ -216,11 +234,19 @@ impl Clocks {
     }
 
     /// Returns whether clocks have differed so recently that a stored value may have a date which
-    /// this node's time has not reached.
+    /// the time of this node, or of the replica that dates a put, has not reached.
     pub(crate) fn differed_lately(&self, now: Instant) -> bool {
-        self.differs
+        // A clock that is behind leaves no dates in the future, so it matters only while it is.
+        self.was_behind_lately(now)
+            || self.is_other_behind
+            || self.ignored_at.is_some_and(|at| now.since(at) < LATE_FOR)
             || now < self.rejoins_until()
-            || self.differed_at.is_some_and(|at| now.since(at) < DATES_AHEAD_FOR)
+    }
+
+    /// Returns whether another clock, or this one before it was set, may have given dates that this
+    /// node's clock has not reached.
+    fn was_behind_lately(&self, now: Instant) -> bool {
+        self.is_behind || self.was_behind_at.is_some_and(|at| now.since(at) < DATES_AHEAD_FOR)
     }
 
     /// Returns until when this node may lack writes that were dated while it had no link to a
@@ -332,7 +358,10 @@ impl Clocks {
         let own = self.own.shows;
         self.reached = all[(all.len() - 1) / 2];
         self.confirmed_until = self.others.values().map(NodeClock::confirms_until).max();
-        self.differs = all.iter().any(|clock| clock.abs_diff(own) > CLOSE_MS);
+        self.is_behind = all[all.len() - 1].abs_diff(own) > CLOSE_MS;
+        self.is_other_behind = self.others.values().any(|other| {
+            other.may_be_behind && other.shows < own && other.shows.abs_diff(own) > CLOSE_MS
+        });
         if self.others.is_empty() {
             self.dispute_ms = None;
             return;
@@ -445,7 +474,12 @@ mod tests {
     fn hear(clocks: &mut Clocks, node: u64, wall: u64, agreed: Option<u64>) {
         clocks.heard(
             NodeId(node),
-            ClockReport { wall: WallTime(wall), agreed: agreed.map(WallTime), trusted: None },
+            ClockReport {
+                wall: WallTime(wall),
+                agreed: agreed.map(WallTime),
+                trusted: None,
+                may_be_behind: false,
+            },
             now(0).instant,
         );
     }
@@ -477,6 +511,7 @@ mod tests {
                     wall: WallTime(992_000 + after.as_millis() as u64),
                     agreed: None,
                     trusted: None,
+                    may_be_behind: false,
                 };
                 for node in [2, 3] {
                     clocks.heard(NodeId(node), report, now(0).instant + after);
@@ -504,7 +539,12 @@ mod tests {
         let later = now(0).instant + Duration::from_secs(60);
         clocks.heard(
             NodeId(2),
-            ClockReport { wall: WallTime(1_060_000), agreed: None, trusted: None },
+            ClockReport {
+                wall: WallTime(1_060_000),
+                agreed: None,
+                trusted: None,
+                may_be_behind: false,
+            },
             later,
         );
         assert_eq!(clocks.passed(later, 100), Some(WallTime(1_060_000)));
@@ -538,7 +578,11 @@ mod tests {
         let wall = WallTime(9_000_000);
         let mut clocks = Clocks::started(now(wall.0));
         for trusted in [Some(WallTime(1_000_000)), Some(wall)] {
-            clocks.heard(NodeId(2), ClockReport { wall, agreed: None, trusted }, at);
+            clocks.heard(
+                NodeId(2),
+                ClockReport { wall, agreed: None, trusted, may_be_behind: false },
+                at,
+            );
             clocks.follow(at, 3, Some(WallTime(1_000_000)));
             assert_eq!(clocks.passed(at, 3), trusted);
         }
@@ -614,6 +658,34 @@ mod tests {
         clocks.forget(NodeId(3));
         assert!(clocks.differed_lately(at + DATES_AHEAD_FOR / 2));
         assert!(!clocks.differed_lately(at + DATES_AHEAD_FOR));
+    }
+
+    /// Lets a node with the clock `wall` hear `node`, and returns its report.
+    fn report_of_other(wall: u64, node: &Clocks) -> ClockReport {
+        let mut other = Clocks::started(now(wall));
+        other.heard(NodeId(1), node.report(), now(0).instant);
+        other.report()
+    }
+
+    #[test]
+    fn a_late_report_of_a_right_clock_makes_no_put_begin_with_a_read() {
+        for delay_ms in [300, 8_000] {
+            let mut clocks = clocks(&[1_000_000, 1_000_000]);
+            let report = report_of_other(1_000_000, &clocks);
+            let arrival = now(0).instant + Duration::from_millis(delay_ms);
+            clocks.heard(NodeId(2), report, arrival);
+            assert!(!clocks.differed_lately(arrival), "{delay_ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_makes_puts_begin_with_a_read() {
+        for behind_ms in [300, 8_000] {
+            let mut clocks = clocks(&[1_000_000, 1_000_000]);
+            let report = report_of_other(1_000_000 - behind_ms, &clocks);
+            clocks.heard(NodeId(2), report, now(0).instant);
+            assert!(clocks.differed_lately(now(0).instant), "{behind_ms} ms");
+        }
     }
 
     #[test]

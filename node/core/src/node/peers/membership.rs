@@ -24,7 +24,14 @@ impl Node {
     pub(crate) fn peer_up(&mut self, now: Now, hello: PeerHello, out: &mut Vec<Effect>) {
         let node = hello.member.node;
         self.cluster.peers.linked.insert(node, hello.member.boot_nonce);
-        let report = ClockReport { wall: hello.wall, agreed: hello.agreed_wall, trusted: None };
+
+        // The other node had not seen this node's clock yet, so it could not tell if it is behind.
+        let report = ClockReport {
+            wall: hello.wall,
+            agreed: hello.agreed_wall,
+            trusted: None,
+            may_be_behind: true,
+        };
         self.cluster.peers.clocks.heard(node, report, now.instant);
         self.follow_clocks(now.instant);
         self.gossip(now, GossipInput::Met(hello.member), out);
