@@ -10,6 +10,7 @@ mod acks;
 mod refusal;
 mod scan;
 mod stream;
+mod summarizer;
 mod summary;
 
 use std::time::Duration;
@@ -42,6 +43,9 @@ pub use acks::{Applied, RelayedAck, StoreGeneration};
 pub use refusal::Refusal;
 pub use scan::{ListRequest, PeerScan};
 pub use stream::LinkStream;
+pub use summarizer::{
+    ExaminedRow, PageRow, RowOutline, RowPresence, SUMMARY_WEIGHT_MAX, Summarizer,
+};
 pub use summary::{
     Detail, FoundRow, Mismatch, RangeSummary, RowFilter, RowMatch, RowRun, RowSummary, Summarize,
 };

@@ -469,16 +469,14 @@ impl<T: Clone> Replica<T> {
             }
             StoreEvent::Scanned { id, page } => {
                 out.push(match self.scans.remove(&id) {
-                    Some(RunningScan { from, tenant, request }) => {
+                    Some(RunningScan { from, tenant, request, summarizer }) => {
                         if let Some(tenant) = tenant {
                             self.scheduler.scan_ended(tenant);
                         }
-                        let mut weight = 0;
-                        let response =
-                            pages::response(&request, page, self.store.digest_key(), &mut weight);
-                        if weight > 0 {
-                            self.charge(tenant, weight);
+                        if page.weight > 0 {
+                            self.charge(tenant, page.weight);
                         }
+                        let response = pages::response(&request, summarizer.as_deref(), page);
                         ReplicaEffect::Respond { to: from, response }
                     }
                     // Anti-entropy reads pages from the same store.

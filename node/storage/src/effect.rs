@@ -14,7 +14,7 @@ use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{ClusterId, KeyspaceId, Lsn, Partition};
 use shoal_protocol::index::IndexPage;
 use shoal_protocol::object::DigestKey;
-use shoal_protocol::peer::Refusal;
+use shoal_protocol::peer::{ExaminedRow, Refusal, Summarizer};
 use shoal_protocol::repair::CutId;
 
 use crate::feed::watching::Changed;
@@ -242,6 +242,33 @@ pub struct ScanRequest {
     pub rows_max: usize,
     /// The page ends after the row with which it has this many bytes of objects.
     pub bytes_max: usize,
+    /// `None` if the objects themselves are wanted.
+    pub examination: Option<Examination>,
+}
+
+/// Lets the reader thread of a scan examine the rows, and unpack only those that this needs.
+#[derive(Clone, Debug)]
+pub struct Examination {
+    pub summarizer: Arc<Summarizer>,
+    /// The rows that the reader only unpacks, because they must first be joined with memtables.
+    pub joined: JoinedKeys,
+}
+
+/// The keys of a scan that may have entries in a memtable.
+#[derive(Clone, Debug)]
+pub enum JoinedKeys {
+    /// In ascending order.
+    Only(Vec<RowKey>),
+    All,
+}
+
+impl JoinedKeys {
+    pub(crate) fn contains(&self, key: &RowKey) -> bool {
+        match self {
+            Self::Only(keys) => keys.binary_search(key).is_ok(),
+            Self::All => true,
+        }
+    }
 }
 
 /// A completion from the engine.
@@ -458,16 +485,28 @@ pub struct ScanPage {
     pub may_lack_rows: bool,
     /// Whether the range ends with this page.
     pub finished: bool,
+    /// The work of examining the rows on all threads, in bytes.
+    pub weight: usize,
 }
 
 /// One visible object of a page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanRow {
     pub key: RowKey,
-    /// Canonical bytes.
+    /// Canonical bytes; empty if the row was examined without them.
     pub object: Bytes,
     /// Lsn of the newest delta in the object.
     pub lsn: Lsn,
+    /// Each row of `Store::examine` has this, and no other one.
+    pub examined: Option<ExaminedRow>,
+}
+
+impl ScanRow {
+    /// Returns the length of the object, also if it was not unpacked.
+    #[must_use]
+    pub fn object_bytes(&self) -> usize {
+        self.examined.as_ref().map_or(self.object.len(), |examined| examined.outline.bytes)
+    }
 }
 
 /// Why an engine failed.

@@ -65,7 +65,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use shoal_protocol::id::{Actor, KeyspaceId, Lsn};
 use shoal_protocol::object::DigestKey;
-use shoal_protocol::peer::PeerScan;
+use shoal_protocol::peer::{PeerScan, Summarizer};
 
 use feed::Feeds;
 use feed::intents::IntentWatermarks;
@@ -83,9 +83,9 @@ use read::scan::Scans;
 
 pub use budget::{PRESSURE_CEILING, PRESSURE_FULL, StoreBudget, slowdown};
 pub use effect::{
-    DiskSpace, FeedContent, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, PersistId,
-    ReadEffect, Recovered, RepairEvent, RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow,
-    StoreDone, StoreEffect, StoreEvent, StoreFailure, WalEffect, WalRecord,
+    DiskSpace, Examination, FeedContent, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId,
+    JoinedKeys, PersistId, ReadEffect, Recovered, RepairEvent, RowsEffect, ScanId, ScanPage,
+    ScanRequest, ScanRow, StoreDone, StoreEffect, StoreEvent, StoreFailure, WalEffect, WalRecord,
 };
 pub use feed::watching::{Changed, NewWatch, WatchId};
 pub use hint::{HintGroup, HintKey, data_partition, hint_partition, is_hint_partition};
@@ -298,18 +298,18 @@ impl Store {
     /// Without a collection, the scan's prefix filters the keys of the whole partition; with one,
     /// it selects a range.
     pub fn scan(&mut self, scan: &PeerScan, out: &mut Vec<StoreEffect>) -> ScanId {
-        let request = self.scans.begin(|id| ScanRequest {
-            id,
-            range: RowRange::of(scan),
-            reverse: scan.reverse,
-            rows_max: scan.rows_max.max(1) as usize,
-            bytes_max: scan.bytes_max.max(1) as usize,
-        });
-        let id = request.id;
-        if self.progress.serving {
-            out.push(StoreEffect::Reads(ReadEffect::Scan(request)));
-        }
-        id
+        self.begin_scan(scan, None, out)
+    }
+
+    /// Does the same as `scan`, and has each row examined. The rows then lack the objects that
+    /// `summarizer` does not need.
+    pub fn examine(
+        &mut self,
+        scan: &PeerScan,
+        summarizer: Arc<Summarizer>,
+        out: &mut Vec<StoreEffect>,
+    ) -> ScanId {
+        self.begin_scan(scan, Some(summarizer), out)
     }
 
     /// Returns whether the engine works: false from `StoreEvent::Failed` to `Reopened`.

@@ -17,10 +17,11 @@ pub(crate) mod row_map;
 
 use std::borrow::Cow;
 use std::ops::Bound;
+use std::sync::OnceLock;
 
 use shoal_protocol::causality::Context;
 use shoal_protocol::id::{Lsn, Partition};
-use shoal_protocol::object::{Object, merge};
+use shoal_protocol::object::{Digest, Object, merge};
 
 use self::order::Orders;
 use self::row_map::{KeyBounds, RowMap};
@@ -54,6 +55,9 @@ pub struct Delta<'a> {
 #[derive(Clone, Debug)]
 pub struct MemtableEntry {
     held: EntryForm,
+    /// The digest of the encoded form, once a scan has needed it. As a `Digest`, its alignment
+    /// would make each entry a third larger.
+    digest: OnceLock<[u8; 16]>,
     /// Number of deltas joined, up to 255.
     joined_count: u8,
     /// Whether the entry includes the row's content.
@@ -96,6 +100,7 @@ impl Memtable {
         self.last = self.last.max(lsn);
         let mut entry = MemtableEntry {
             held: EntryForm::Encoded(whole.into()),
+            digest: OnceLock::new(),
             joined_count: 1,
             is_whole: true,
             lsn,
@@ -134,6 +139,7 @@ impl Memtable {
                 );
                 let entry = MemtableEntry {
                     held: EntryForm::Encoded(bytes),
+                    digest: OnceLock::new(),
                     joined_count: 1,
                     is_whole: false,
                     lsn: delta.lsn,
@@ -268,6 +274,15 @@ impl MemtableEntry {
         }
     }
 
+    /// Returns the digest of the key's `object`, which `compute` finds. If that is just this entry,
+    /// the result is kept, so that each further scan need not hash it again.
+    pub(crate) fn digest_of(&self, object: &[u8], compute: impl FnOnce() -> Digest) -> Digest {
+        if !matches!(&self.held, EntryForm::Encoded(bytes) if **bytes == *object) {
+            return compute();
+        }
+        Digest(u128::from_be_bytes(*self.digest.get_or_init(|| compute().0.to_be_bytes())))
+    }
+
     /// Returns whether the unflushed deltas are larger than an object may be. Validation does not
     /// prevent that: a delta that the row has seen already changes nothing, so it passes every
     /// limit, but it still grows the entry. Each read would merge all that with the row again, and
@@ -282,6 +297,7 @@ impl MemtableEntry {
     }
 
     fn join(&mut self, delta: &Object, lost: Option<&mut Context>) {
+        self.digest.take();
         self.joined_count = self.joined_count.saturating_add(1);
         let merge_into = |object: &mut Object| {
             object.merge_into(delta);
@@ -350,10 +366,10 @@ const ENCODED_JOINS_MAX: u8 = 4;
 /// Most memory that the deltas of one key should take: an object and its removals at their default
 /// limits.
 const JOINED_BYTES_MAX: usize = 6 << 20;
-/// Flat cost of an entry in bytes: a slot of 88 in a map that is two thirds full, and the
+/// Flat cost of an entry in bytes: a slot of 104 in a map that is two thirds full, and the
 /// allocator's overhead, less the length of short keys, which is counted separately although they
 /// are in the slot.
-const ENTRY_BYTES: usize = 128;
+const ENTRY_BYTES: usize = 152;
 /// Memory of a decoded object beyond its weight, in bytes: the struct, a tree for its context, and
 /// space for four register values.
 pub(crate) const DECODED_BYTES: usize = size_of::<Object>() + 208 + 400;
@@ -466,6 +482,7 @@ mod tests {
             .encode();
         let mut entry = MemtableEntry {
             held: EntryForm::Decoded(Box::default()),
+            digest: OnceLock::new(),
             joined_count: 9,
             is_whole: false,
             lsn: Lsn(1),

@@ -1,9 +1,9 @@
 //! Binary format of values in the databases: sealed values and rows.
 //!
 //! Shape: a sealed value is a checksum (8 bytes, over kind, key and body) and the body. The body of
-//! a row is flags (1), lsn (8), the end (8) and the removed length (4) if there are any, and the
-//! packed object. In a *long* row, whose plain object exceeds a page, these precede the object:
-//! digest (16), plain length (4), length (4) and checksum (8) of its pieces. Integers are
+//! a row is flags (1), lsn (8), digest (16), the end (8) and the removed length (4) if there are
+//! any, and the packed object. In a *long* row, whose plain object exceeds a page, these precede
+//! the object: plain length (4), length (4) and checksum (8) of its pieces. Integers are
 //! big-endian.
 //! Invariant: the checksum covers the key, so a value stored under another key counts as damaged.
 //! redb does not verify its checksums when it reads (78 % of flipped bits were returned as data,
@@ -11,6 +11,7 @@
 
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::Digest;
+use shoal_protocol::peer::{RowOutline, RowPresence};
 use shoal_protocol::time::WallTime;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zstd::zstd_safe::get_frame_content_size;
@@ -71,8 +72,9 @@ pub(crate) struct Row<'a> {
     /// When the row is removed, in an expiring keyspace.
     pub(crate) ends_at: Option<WallTime>,
     pub(crate) size: RowSize,
-    /// Only a long row stores its digest.
-    pub(crate) digest: Option<Digest>,
+    pub(crate) digest: Digest,
+    /// Whether reads show some of the object at any time, so that a count need not unpack it.
+    pub(crate) is_lasting: bool,
     pub(crate) packed: Packed<'a>,
 }
 
@@ -94,6 +96,8 @@ pub(crate) struct RowSize {
 pub(crate) struct Packed<'a> {
     /// Whether the bytes are a zstd frame, and not the canonical object.
     pub(crate) is_compressed: bool,
+    /// Whether the plain object would not fit into a page.
+    pub(crate) is_long: bool,
     pub(crate) pieces_bytes: usize,
     /// XXH3 of all pieces.
     pub(crate) pieces_sum: u64,
@@ -114,26 +118,37 @@ impl RowSize {
 impl<'a> Row<'a> {
     /// Encodes the row. Its stored size is not part of the result, and follows from it.
     pub(crate) fn encode(&self, key: &[u8]) -> Vec<u8> {
-        let Packed { is_compressed, pieces_bytes, pieces_sum, tail } = self.packed;
+        let Packed { is_compressed, is_long, pieces_bytes, pieces_sum, tail } = self.packed;
         let end = self.ends_at.map(|at| at.0.to_be_bytes());
         let removed = (self.size.removed > 0).then_some(self.size.removed.to_be_bytes());
-        let long = self.digest.map_or_else(Vec::new, |digest| {
-            let lens = [self.size.plain, pieces_bytes]
-                .map(|len| u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
-            [&digest.0.to_be_bytes(), lens.as_flattened(), &pieces_sum.to_be_bytes()].concat()
-        });
+        let mut long = Vec::new();
+        if is_long {
+            for len in [self.size.plain, pieces_bytes] {
+                long.extend(u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
+            }
+            long.extend(pieces_sum.to_be_bytes());
+        }
         let flags = (u8::from(self.partial) * PARTIAL)
             | (u8::from(end.is_some()) * HAS_END)
             | (u8::from(is_compressed) * COMPRESSED)
-            | (u8::from(self.digest.is_some()) * LONG)
+            | (u8::from(is_long) * LONG)
             | (u8::from(self.size.is_deleted) * DELETED)
-            | (u8::from(removed.is_some()) * HAS_REMOVED);
+            | (u8::from(removed.is_some()) * HAS_REMOVED)
+            | (u8::from(self.is_lasting) * LASTING);
         let end = end.as_slice().as_flattened();
         let removed = removed.as_slice().as_flattened();
         seal(
             SealedKind::Row,
             key,
-            &[&[flags], &self.lsn.0.to_be_bytes(), end, removed, &long, tail],
+            &[
+                &[flags],
+                &self.lsn.0.to_be_bytes(),
+                &self.digest.0.to_be_bytes(),
+                end,
+                removed,
+                &long,
+                tail,
+            ],
         )
     }
 
@@ -141,9 +156,10 @@ impl<'a> Row<'a> {
     pub(crate) fn decode(key: &[u8], value: &'a [u8]) -> Option<Self> {
         let rest = &mut unseal(SealedKind::Row, key, value)?;
         let [flags] = take(rest).filter(|[flags]| {
-            *flags <= PARTIAL | HAS_END | COMPRESSED | LONG | DELETED | HAS_REMOVED
+            *flags <= PARTIAL | HAS_END | COMPRESSED | LONG | DELETED | HAS_REMOVED | LASTING
         })?;
         let lsn = Lsn(u64::from_be_bytes(take(rest)?));
+        let digest = Digest(u128::from_be_bytes(take(rest)?));
         let ends_at = if flags & HAS_END == 0 {
             None
         } else {
@@ -153,14 +169,13 @@ impl<'a> Row<'a> {
 
         let mut packed = Packed {
             is_compressed: flags & COMPRESSED != 0,
+            is_long: flags & LONG != 0,
             pieces_bytes: 0,
             pieces_sum: 0,
             tail: rest,
         };
-        let mut digest = None;
         let mut plain = rest.len();
-        if flags & LONG != 0 {
-            digest = Some(Digest(u128::from_be_bytes(take(rest)?)));
+        if packed.is_long {
             plain = u32::from_be_bytes(take(rest)?) as usize;
             packed.pieces_bytes = u32::from_be_bytes(take(rest)?) as usize;
             packed.pieces_sum = u64::from_be_bytes(take(rest)?);
@@ -174,7 +189,21 @@ impl<'a> Row<'a> {
             is_deleted: flags & DELETED != 0,
             removed,
         };
-        Some(Self { lsn, partial: flags & PARTIAL != 0, ends_at, size, digest, packed })
+        let partial = flags & PARTIAL != 0;
+        let is_lasting = flags & LASTING != 0;
+        Some(Self { lsn, partial, ends_at, size, digest, is_lasting, packed })
+    }
+
+    /// Returns what a scan can tell of the row without unpacking it.
+    pub(crate) const fn outline(&self) -> RowOutline {
+        let presence = if self.size.is_deleted {
+            RowPresence::Deleted
+        } else if self.is_lasting {
+            RowPresence::Lasting
+        } else {
+            RowPresence::Unknown
+        };
+        RowOutline { digest: self.digest, bytes: self.size.plain, presence }
     }
 }
 
@@ -208,10 +237,11 @@ const COMPRESSED: u8 = 4;
 const LONG: u8 = 8;
 const DELETED: u8 = 16;
 const HAS_REMOVED: u8 = 32;
+const LASTING: u8 = 64;
 /// Most bytes before the object of a short row, without its removed length.
-pub(crate) const HEAD_BYTES_MAX: usize = CHECKSUM_BYTES + 1 + 8 + 8;
+pub(crate) const HEAD_BYTES_MAX: usize = CHECKSUM_BYTES + 1 + 8 + 16 + 8;
 /// Bytes that a long row has in addition.
-pub(crate) const LONG_HEAD_BYTES: usize = 16 + 4 + 4 + 8;
+pub(crate) const LONG_HEAD_BYTES: usize = 4 + 4 + 8;
 
 #[cfg(test)]
 mod tests {
@@ -219,8 +249,13 @@ mod tests {
 
     #[test]
     fn a_row_with_a_flipped_bit_or_under_another_key_is_damaged() {
-        let packed =
-            Packed { is_compressed: true, pieces_bytes: 100, pieces_sum: 7, tail: b"tail" };
+        let packed = Packed {
+            is_compressed: true,
+            is_long: true,
+            pieces_bytes: 100,
+            pieces_sum: 7,
+            tail: b"tail",
+        };
         let size = RowSize {
             stored: HEAD_BYTES_MAX + LONG_HEAD_BYTES + 108,
             plain: 500,
@@ -232,7 +267,8 @@ mod tests {
             partial: false,
             ends_at: Some(WallTime(9)),
             size,
-            digest: Some(Digest(3)),
+            digest: Digest(3),
+            is_lasting: true,
             packed,
         };
         let sealed = row.encode(b"key");

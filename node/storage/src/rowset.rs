@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::object::Digest;
+use shoal_protocol::peer::ExaminedRow;
 
 use crate::effect::ScanId;
 use crate::key::RowKey;
@@ -41,8 +42,7 @@ pub struct StoredRow {
     pub object: Bytes,
     /// Lsn of the newest delta in the object.
     pub lsn: Lsn,
-    /// Only a long row stores its digest.
-    pub digest: Option<Digest>,
+    pub digest: Digest,
 }
 
 /// A page of rows in scan order.
@@ -54,6 +54,8 @@ pub struct ScannedRows {
     pub suspect: Option<Vec<u8>>,
     /// Whether the range ends with these rows. An unfinished page has at least one row.
     pub finished: bool,
+    /// The work of examining the rows, in bytes.
+    pub weight: usize,
     /// State of the rows when they were read.
     pub at: RowsAt,
 }
@@ -63,10 +65,28 @@ pub struct ScannedRows {
 pub struct ScannedRow {
     pub key: RowKey,
     /// Canonical bytes and the lsn of the newest delta. For a damaged row, only the deltas flushed
-    /// since.
+    /// since. The bytes are empty if the row was examined without them.
     pub object: Option<(Bytes, Lsn)>,
+    /// The result of the request's `Examination`, unless that leaves the row to the store.
+    pub examined: Option<ExaminedRow>,
     /// Whether the row is unreadable, or replaced an unreadable one.
     pub damaged: bool,
+}
+
+impl ScannedRow {
+    /// Returns the length of the object, also if it was not unpacked.
+    pub(crate) fn object_bytes(&self) -> usize {
+        match (&self.examined, &self.object) {
+            (Some(examined), _) => examined.outline.bytes,
+            (None, Some((object, _))) => object.len(),
+            (None, None) => 0,
+        }
+    }
+
+    /// Returns whether the row was examined without its object.
+    pub(crate) fn lacks_object(&self) -> bool {
+        self.examined.is_some() && self.object.as_ref().is_some_and(|(object, _)| object.is_empty())
+    }
 }
 
 /// Part of a partition's change feed: rows in the order of their last change.

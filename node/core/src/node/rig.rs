@@ -101,7 +101,8 @@ impl Rig {
                     let id = request.id;
                     let at = RowsAt::default();
                     let rows = Vec::new();
-                    let nothing = ScannedRows { id, rows, suspect: None, finished: true, at };
+                    let nothing =
+                        ScannedRows { id, rows, suspect: None, finished: true, weight: 0, at };
                     self.stored(StoreDone::Scanned(nothing));
                 }
                 Effect::Store(StoreEffect::Reads(ReadEffect::Partitions)) => {

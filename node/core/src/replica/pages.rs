@@ -4,18 +4,18 @@
 //! complete.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::arena::Arena;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::Tenant;
-use shoal_protocol::object::DigestKey;
-use shoal_protocol::peer::{PeerResponse, PeerScan, Refusal};
+use shoal_protocol::peer::{PageRow, PeerResponse, PeerScan, Refusal, Summarizer};
 use shoal_storage::{ScanPage, ScanRow};
 
 use super::serving::RequestContext;
-use super::{Replica, losses};
+use super::{Replica, losses, refuse};
 
 /// A scan whose page the store is reading.
 #[derive(Debug)]
@@ -23,50 +23,72 @@ pub(super) struct RunningScan<T> {
     pub(super) from: T,
     pub(super) tenant: Option<Tenant>,
     pub(super) request: PeerScan,
+    /// `None` if the response has the rows themselves.
+    pub(super) summarizer: Option<Arc<Summarizer>>,
 }
 
 impl<T: Clone> Replica<T> {
     /// Asks the store for a page. The response is made when the page arrives.
     pub(super) fn scan(&mut self, cx: RequestContext<'_, T>, scan: &PeerScan) {
-        let id = self.store.scan(scan, &mut self.store_effects);
+        // Without the key of the digests, the coordinator gets rows in place of summaries.
+        let summarizer = match (&scan.summarize, self.store.digest_key()) {
+            (Some(summarize), Some(key)) if !scan.keys_only => {
+                match Summarizer::new(summarize, key) {
+                    Ok(summarizer) => Some(Arc::new(summarizer)),
+                    Err(refusal) => return cx.out.push(refuse(cx.from, refusal)),
+                }
+            }
+            _ => None,
+        };
+        let id = match summarizer.clone() {
+            Some(summarizer) => self.store.examine(scan, summarizer, &mut self.store_effects),
+            None => self.store.scan(scan, &mut self.store_effects),
+        };
+
+        let request = scan.clone();
         self.scans
-            .insert(id, RunningScan { from: cx.from, tenant: cx.tenant, request: scan.clone() });
+            .insert(id, RunningScan { from: cx.from, tenant: cx.tenant, request, summarizer });
         if let Some(tenant) = cx.tenant {
             self.scheduler.scan_began(tenant);
         }
     }
 }
 
-/// Returns the page in the form that `request` asks for, and adds the work of its query to
-/// `weight`.
+/// Returns the page in the form that `request` asks for.
 pub(super) fn response(
     request: &PeerScan,
+    summarizer: Option<&Summarizer>,
     page: ScanPage,
-    key: Option<&DigestKey>,
-    weight: &mut usize,
 ) -> PeerResponse {
     if request.keys_only {
         return losses::keys(&page);
     }
-    match (rows(page), key) {
-        (PeerResponse::Rows { rows, finished }, Some(key)) => {
-            request.response(rows, finished, key, weight)
-        }
-        (response, _) => response,
+    let Some(summarizer) = summarizer else { return rows(page) };
+    let page = match servable(page) {
+        Ok(page) => page,
+        Err(response) => return *response,
+    };
+
+    let mut rows = Vec::with_capacity(page.rows.len());
+    for ScanRow { key, object, examined, .. } in &page.rows {
+        let (collection, key) = key.names();
+        let examined = examined.as_ref().expect("a scan with a summarizer examines each row");
+        rows.push(PageRow { collection, key, object, examined });
     }
+    summarizer.response(request, &rows, page.finished)
 }
 
-/// Returns the rows with their objects. A page ends before a row that is too large for it, and such
-/// a row is only named.
-pub(super) fn rows(mut page: ScanPage) -> PeerResponse {
+/// Returns the part of a page that can be served, or else the response that says why there is none.
+/// A page ends before a row that is too large for it, and such a row is only named.
+fn servable(mut page: ScanPage) -> Result<ScanPage, Box<PeerResponse>> {
     if !page.damaged.is_empty() || page.may_lack_rows {
-        return PeerResponse::Refused(Refusal::NotSynced);
+        return Err(Box::new(PeerResponse::Refused(Refusal::NotSynced)));
     }
-    match page.rows.iter().position(|row| row.object.len() > PAGE_OBJECT_BYTES_MAX as usize) {
+    match page.rows.iter().position(|row| row.object_bytes() > PAGE_OBJECT_BYTES_MAX as usize) {
         Some(0) => {
             let Place { collection, key, .. } = page.rows[0].key.place();
-            let bytes = u32::try_from(page.rows[0].object.len()).unwrap_or(u32::MAX);
-            return PeerResponse::TooLarge { key, bytes, collection };
+            let bytes = u32::try_from(page.rows[0].object_bytes()).unwrap_or(u32::MAX);
+            return Err(Box::new(PeerResponse::TooLarge { key, bytes, collection }));
         }
         Some(count) => {
             page.rows.truncate(count);
@@ -74,6 +96,15 @@ pub(super) fn rows(mut page: ScanPage) -> PeerResponse {
         }
         None => {}
     }
+    Ok(page)
+}
+
+/// Returns the rows with their objects.
+pub(super) fn rows(page: ScanPage) -> PeerResponse {
+    let page = match servable(page) {
+        Ok(page) => page,
+        Err(response) => return *response,
+    };
 
     let mut arena = Arena::default();
     let mut shared = Bytes::new();

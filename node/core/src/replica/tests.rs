@@ -150,7 +150,7 @@ impl Bench {
         let row = Some(RowRead::Found(StoredRow {
             object: object.encode(),
             lsn: Lsn(0),
-            digest: Some(Digest(1)),
+            digest: Digest(1),
         }));
         for read in self.reads() {
             let done = if let ReadEffect::Scan(request) = read {
@@ -158,6 +158,7 @@ impl Bench {
                     id: request.id,
                     rows: Vec::new(),
                     suspect: None,
+                    weight: 0,
                     finished: true,
                     at,
                 })
@@ -447,6 +448,7 @@ fn a_page_ends_before_a_row_that_is_too_large_and_the_next_one_names_it() {
         key: RowKey::new(PARTITION, &place(*key)),
         object: vec![0; *bytes as usize].into(),
         lsn: Lsn(1),
+        examined: None,
     };
     let page = |sizes: &[_]| ScanPage {
         rows: sizes.iter().map(row).collect(),

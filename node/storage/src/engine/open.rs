@@ -32,7 +32,7 @@ use super::wal::{Damage, Damaged, Wal, WalOptions};
 use super::{Engine, damage, guarded, set_aside};
 
 /// Format version of the data directory that this version reads and writes.
-pub(super) const FORMAT: u32 = 12;
+pub(super) const FORMAT: u32 = 13;
 
 /// The `OpenOptions::feed_bytes_min` of a node: about 15,000 changes.
 pub const FEED_BYTES_MIN: u64 = 1 << 20;

@@ -105,7 +105,7 @@ impl Store {
 
         let mut visible = match stored {
             Some(StoredRow { object, lsn, digest }) => {
-                VisibleObject { held: CachedForms::encoded(object), lsn, digest }
+                VisibleObject { held: CachedForms::encoded(object), lsn, digest: Some(digest) }
             }
             None => VisibleObject {
                 held: CachedForms::encoded(Object::default().encode()),

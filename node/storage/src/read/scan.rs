@@ -3,21 +3,34 @@
 //! Shape: the engine reads a page of rows, and the core joins it with the memtables' entries in the
 //! same key range. A page that was read before a flush of its keys is read again: the flushed
 //! deltas are neither in the page nor in the memtables.
+//!
+//! A scan for summaries has its rows *examined* (`Summarizer`). The reader thread does that, except
+//! for the keys that are in a memtable: it unpacks their rows, and the core examines them after the
+//! join. If a key has entered a memtable meanwhile, and its row was not unpacked, the page is read
+//! once more with all objects.
+//!
 //! Invariants: a page is in scan order, has every visible object of its range, and is returned only
 //! when everything in it is synced. An object that lies in one place only keeps its canonical bytes
 //! unchanged.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use shoal_protocol::arena::Arena;
 use shoal_protocol::id::Lsn;
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Digest, Object};
+use shoal_protocol::peer::{
+    ExaminedRow, PeerScan, RowOutline, RowPresence, SUMMARY_WEIGHT_MAX, Summarizer,
+};
 
 use super::cache::Cache;
 use super::freshness::{Committed, Freshness};
-use crate::effect::{ReadEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreEffect, StoreEvent};
-use crate::key::RowKey;
+use crate::effect::{
+    Examination, JoinedKeys, ReadEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreEffect,
+    StoreEvent,
+};
+use crate::key::{RowKey, RowRange};
 use crate::memtable::pair::Parts;
 use crate::memtable::{Memtable, MemtableEntry};
 use crate::rowset::{ScannedRow, ScannedRows};
@@ -36,6 +49,53 @@ pub(crate) struct Scans {
 }
 
 impl Store {
+    pub(crate) fn begin_scan(
+        &mut self,
+        scan: &PeerScan,
+        summarizer: Option<Arc<Summarizer>>,
+        out: &mut Vec<StoreEffect>,
+    ) -> ScanId {
+        let range = RowRange::of(scan);
+        let reverse = scan.reverse;
+        let rows_max = scan.rows_max.max(1) as usize;
+        let bytes_max = scan.bytes_max.max(1) as usize;
+        let examination = summarizer.map(|summarizer| {
+            let joined = self.keys_in_memtables(&range, reverse, rows_max);
+            Examination { summarizer, joined }
+        });
+
+        let request = self.scans.begin(|id| ScanRequest {
+            id,
+            range,
+            reverse,
+            rows_max,
+            bytes_max,
+            examination,
+        });
+        let id = request.id;
+        if self.progress.serving {
+            out.push(StoreEffect::Reads(ReadEffect::Scan(request)));
+        }
+        id
+    }
+
+    /// Returns the keys in the memtables that a page of `rows_max` rows can reach.
+    fn keys_in_memtables(
+        &mut self,
+        range: &RowRange,
+        reverse: bool,
+        rows_max: usize,
+    ) -> JoinedKeys {
+        self.memtables.prepare_scan(range);
+        let mut keys = Vec::new();
+        for memtable in self.memtables.tables().into_iter().flatten() {
+            let entries = entries_in(memtable, range, reverse).take(rows_max);
+            keys.extend(entries.map(|(key, _)| key.clone()));
+        }
+        keys.sort();
+        JoinedKeys::Only(keys)
+    }
+
     pub(crate) fn scanned(
         &mut self,
         read: &ScannedRows,
@@ -50,7 +110,14 @@ impl Store {
         let lww = self.rules.lww.contains(request.range.keyspace);
         self.memtables.prepare_scan(&request.range);
         let tables = ScanMemtables { memtables: self.memtables.tables(), lww };
-        let page = join_page(request, read, &tables, &mut self.cache);
+        let Some(page) = join_page(request, read, &tables, &mut self.cache) else {
+            // Naming only the new keys would let a steady writer delay the page for ever.
+            if let Some(examination) = &mut request.examination {
+                examination.joined = JoinedKeys::All;
+            }
+            out.push(StoreEffect::Reads(ReadEffect::Scan(request.clone())));
+            return;
+        };
         if !page.damaged.is_empty() {
             events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
         }
@@ -72,7 +139,10 @@ impl Scans {
     }
 
     /// Returns the request of a page, if it is still pending.
-    pub(crate) fn running(&mut self, read: &ScannedRows) -> Option<(&ScanRequest, &mut Freshness)> {
+    pub(crate) fn running(
+        &mut self,
+        read: &ScannedRows,
+    ) -> Option<(&mut ScanRequest, &mut Freshness)> {
         let (request, freshness) = self.running.get_mut(&read.id)?;
         if let Some(changed) = self.first_changed.remove(&read.id) {
             let last = read.rows.last().filter(|_| !read.finished);
@@ -136,18 +206,38 @@ struct KeyParts<'a> {
     entries: Parts<&'a MemtableEntry>,
 }
 
+impl KeyParts<'_> {
+    fn has_entries(&self) -> bool {
+        self.entries.iter().any(Option::is_some)
+    }
+
+    /// Returns the entry that is the only source of the key.
+    fn only_entry(&self) -> Option<&MemtableEntry> {
+        let mut entries = self.entries.into_iter().flatten();
+        entries.next().filter(|_| self.row.is_none() && entries.next().is_none())
+    }
+}
+
 /// Builds the page of visible objects from `read` and the memtables. Takes an object that would
-/// have to be joined from the cache, if it is there.
+/// have to be joined from the cache, if it is there. Returns `None` if a join needs a row that was
+/// not unpacked.
 pub(crate) fn join_page(
     request: &ScanRequest,
     read: &ScannedRows,
     tables: &ScanMemtables<'_>,
     cache: &mut Cache,
-) -> ScanPage {
+) -> Option<ScanPage> {
     let (found, mut finished) = collect_keys(request, read, tables);
+    for (_, parts) in &found {
+        if parts.has_entries() && parts.row.is_some_and(ScannedRow::lacks_object) {
+            return None;
+        }
+    }
+
     let mut page = ScanPage { may_lack_rows: read.suspect.is_some(), ..ScanPage::default() };
     let mut bytes = 0;
     let mut joined_bytes = 0;
+    let mut weight = 0;
     let mut arena = Arena::default();
 
     page.rows.reserve(found.len().min(request.rows_max));
@@ -155,6 +245,7 @@ pub(crate) fn join_page(
         if page.rows.len() >= request.rows_max
             || bytes >= request.bytes_max
             || joined_bytes >= JOINED_BYTES_MAX
+            || weight >= SUMMARY_WEIGHT_MAX
         {
             finished = false;
             break;
@@ -163,8 +254,12 @@ pub(crate) fn join_page(
             .or_else(|| visible(&found, tables.lww, cache, &mut arena))
         {
             Some((object, lsn)) => {
-                bytes += object.len();
-                page.rows.push(ScanRow { key: key.clone(), object, lsn });
+                let mut row = ScanRow { key: key.clone(), object, lsn, examined: None };
+                if let Some(Examination { summarizer, .. }) = &request.examination {
+                    row.examined = Some(examined(&row, &found, summarizer, &mut weight));
+                }
+                bytes += row.object_bytes();
+                page.rows.push(row);
             }
             None => page.damaged.push(key.clone()),
         }
@@ -173,7 +268,31 @@ pub(crate) fn join_page(
 
     cache.note_used(joined_bytes);
     page.finished = finished;
-    page
+    page.weight = read.weight + weight;
+    Some(page)
+}
+
+/// Examines a visible object, unless the reader thread has done so. Adds the work to `weight`.
+fn examined(
+    row: &ScanRow,
+    found: &KeyParts<'_>,
+    summarizer: &Summarizer,
+    weight: &mut usize,
+) -> ExaminedRow {
+    // The reader's result describes the stored row, which is the object only without newer deltas.
+    if !found.has_entries()
+        && let Some(examined) = found.row.and_then(|stored| stored.examined.as_ref())
+    {
+        return examined.clone();
+    }
+
+    let compute = || Digest::of_encoded(summarizer.digest_key(), &row.key.place(), &row.object);
+    let digest = match found.only_entry() {
+        Some(entry) => entry.digest_of(&row.object, compute),
+        None => compute(),
+    };
+    let outline = RowOutline { digest, bytes: row.object.len(), presence: RowPresence::Unknown };
+    summarizer.examine(outline, &row.object, weight)
 }
 
 /// Collects the keys in the part of the range that every source covers, in scan order. Also returns
@@ -192,13 +311,9 @@ fn collect_keys<'a>(
     // Beyond this key, at least one source has not been read.
     let mut horizon =
         if read.finished { None } else { read.rows.last().map(|row| row.key.clone()) };
-    let ranges = request.range.parts();
     for (index, memtable) in tables.memtables.iter().enumerate() {
         let Some(memtable) = *memtable else { continue };
-        let entries = ranges.iter().flat_map(move |range| memtable.range(range.bounds()));
-        let entries = entries.filter(|(key, _)| request.range.accepts(key));
-        let mut entries: Box<dyn Iterator<Item = _>> =
-            if request.reverse { Box::new(entries.rev()) } else { Box::new(entries) };
+        let mut entries = entries_in(memtable, &request.range, request.reverse);
         let mut last = None;
         for (key, entry) in entries.by_ref().take(request.rows_max) {
             let mut parts = KeyParts::default();
@@ -229,6 +344,17 @@ fn collect_keys<'a>(
     (found, horizon.is_none())
 }
 
+/// Returns the entries of a memtable within `range`, in scan order.
+fn entries_in<'a: 'r, 'r>(
+    memtable: &'a Memtable,
+    range: &'r RowRange,
+    reverse: bool,
+) -> Box<dyn Iterator<Item = (&'a RowKey, &'a MemtableEntry)> + 'r> {
+    let entries = range.parts().into_iter().flat_map(move |part| memtable.range(part.bounds()));
+    let entries = entries.filter(|(key, _)| range.accepts(key));
+    if reverse { Box::new(entries.rev()) } else { Box::new(entries) }
+}
+
 /// Returns the key that a scan in this direction reaches first.
 fn nearer(reverse: bool, a: Option<RowKey>, b: Option<RowKey>) -> Option<RowKey> {
     match (a, b) {
@@ -239,8 +365,9 @@ fn nearer(reverse: bool, a: Option<RowKey>, b: Option<RowKey>) -> Option<RowKey>
 
 /// Returns an object from the cache, if it has entries in a memtable.
 fn from_cache(key: &RowKey, found: &KeyParts<'_>, cache: &mut Cache) -> Option<(Bytes, Lsn)> {
-    let is_joined = found.entries.iter().flatten().next().is_some();
-    let Visible::Ready(mut visible) = is_joined.then(|| cache.get(key, None))? else { return None };
+    let Visible::Ready(mut visible) = found.has_entries().then(|| cache.get(key, None))? else {
+        return None;
+    };
     Some((visible.bytes(), visible.lsn()))
 }
 
@@ -309,7 +436,6 @@ mod tests {
 
     use super::*;
     use crate::invariants::tests::row_key;
-    use crate::key::RowRange;
     use crate::memtable::Delta;
 
     #[test]
@@ -357,13 +483,29 @@ mod tests {
                 key_prefix: Bytes::new(),
                 subtree: None,
             };
-            let id =
-                scans.begin(|id| ScanRequest { id, range, reverse, rows_max: 1, bytes_max: 1 }).id;
+            let id = scans
+                .begin(|id| ScanRequest {
+                    id,
+                    range,
+                    reverse,
+                    rows_max: 1,
+                    bytes_max: 1,
+                    examination: None,
+                })
+                .id;
             for number in commits.iter() {
                 scans.touch(&Committed::Keys([&key(*number)].into()));
             }
-            let rows = vec![ScannedRow { key: key(5), object: None, damaged: true }];
-            let read = ScannedRows { id, rows, suspect: None, finished, at: Default::default() };
+            let rows =
+                vec![ScannedRow { key: key(5), object: None, examined: None, damaged: true }];
+            let read = ScannedRows {
+                id,
+                rows,
+                suspect: None,
+                finished,
+                weight: 0,
+                at: Default::default(),
+            };
             scans.running(&read).unwrap().1.must_repeat(true)
         };
         assert!(!is_repeated(false, false, &[6, 9]) && !is_repeated(true, false, &[4, 1]));

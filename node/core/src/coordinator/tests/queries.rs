@@ -10,7 +10,9 @@ use shoal_protocol::index::{
     IndexEntry, IndexPage, IndexSpec, IndexStage, LookupRange, PeerLookup,
 };
 use shoal_protocol::object::{Digest, Versioned};
-use shoal_protocol::peer::PeerScan;
+use shoal_protocol::peer::{
+    PageRow, PeerScan, RowOutline, RowPresence, SUMMARY_WEIGHT_MAX, Summarizer,
+};
 use shoal_protocol::query::{FieldPath, IndexTerms, QueryForm};
 
 use super::*;
@@ -247,16 +249,30 @@ impl Cluster {
         if scan.reverse {
             all.reverse();
         }
-        let mut rows = Vec::new();
+
+        let digest_key = &self.scene.digest_key;
+        let summarizer = Summarizer::new(scan.summarize.as_ref().unwrap(), digest_key).unwrap();
+        let mut examined = Vec::new();
         let mut bytes = 0;
+        let mut weight = 0;
         for ((collection, key), object) in all.iter().take(scan.rows_max as usize) {
-            if bytes < scan.bytes_max {
-                bytes += object.len() as u32;
-                rows.push((collection.clone(), key.clone(), Bytes::clone(object)));
+            if bytes >= scan.bytes_max || weight >= SUMMARY_WEIGHT_MAX {
+                break;
             }
+            bytes += object.len() as u32;
+            let place =
+                Place { keyspace: scan.keyspace, collection: collection.clone(), key: key.clone() };
+            let digest = Digest::of_encoded(digest_key, &place, object);
+            let outline =
+                RowOutline { digest, bytes: object.len(), presence: RowPresence::Unknown };
+            examined.push(summarizer.examine(outline, object, &mut weight));
         }
-        let finished = rows.len() == all.len();
-        scan.response(rows, finished, &self.scene.digest_key, &mut 0)
+
+        let mut rows = Vec::new();
+        for (((collection, key), object), examined) in all.iter().zip(&examined) {
+            rows.push(PageRow { collection: collection[..].into(), key, object, examined });
+        }
+        summarizer.response(scan, &rows, rows.len() == all.len())
     }
 
     fn lookup(&self, lookup: &PeerLookup) -> PeerResponse {

@@ -95,7 +95,7 @@ fn large_deltas_count_for_a_load_although_the_rows_have_removed_their_content() 
     }
 
     let object = Object::of_context(large().context().clone()).encode();
-    let row = Some(RowRead::Found(StoredRow { object, lsn: Lsn(0), digest: Some(Digest(1)) }));
+    let row = Some(RowRead::Found(StoredRow { object, lsn: Lsn(0), digest: Digest(1) }));
     let rows = keys.iter().map(|key| LoadedRow { key: key.clone(), row: row.clone() }).collect();
     bench.replica.stored(
         bench.now,
@@ -121,10 +121,16 @@ fn large_deltas_count_for_a_page_although_later_ones_have_removed_their_content(
     let object = Some((Object::of_context(large().context().clone()).encode(), Lsn(0)));
     let rows = keys
         .into_iter()
-        .map(|key| ScannedRow { key, object: object.clone(), damaged: false })
+        .map(|key| ScannedRow { key, object: object.clone(), examined: None, damaged: false })
         .collect();
-    let read =
-        ScannedRows { id: request.id, rows, suspect: None, finished: true, at: RowsAt::default() };
+    let read = ScannedRows {
+        id: request.id,
+        rows,
+        suspect: None,
+        finished: true,
+        weight: 0,
+        at: RowsAt::default(),
+    };
     bench.replica.stored(bench.now, StoreDone::Scanned(read), &mut bench.out);
     let (_, bytes) = bench.replica.quantum.spent()[0];
     assert_eq!(bytes / 750_000, 2);

@@ -7,9 +7,10 @@
 use std::borrow::Cow;
 
 use shoal_protocol::client::row_end;
-use shoal_protocol::id::Lsn;
-use shoal_protocol::object::{Digest, Object};
+use shoal_protocol::id::{KeyspaceId, Lsn};
+use shoal_protocol::object::{Conflict, Digest, Object};
 use shoal_protocol::quota;
+use shoal_protocol::time::WallTime;
 
 use crate::effect::StoreFailure;
 use crate::key::RowKey;
@@ -187,12 +188,7 @@ impl<'k, 'v> ExistingRow<'k, 'v> {
             && let Ok(object) = Object::decode(&bytes)
         {
             return Ok(Self {
-                before: Totals::of_row(
-                    key,
-                    objects.digest_of(key, &row, &bytes),
-                    row.size,
-                    row.partial,
-                ),
+                before: Totals::of_row(key, row.digest, row.size, row.partial),
                 facts: Some(RowFacts::of(key, row.size, Some(&object), row.ends_at)),
                 entries: indexes.entries(key, Some(&object).filter(|_| !row.partial)),
                 stored: Some(bytes),
@@ -247,9 +243,19 @@ impl<'k, 'v> ExistingRow<'k, 'v> {
         let ends_at =
             ttl_max_s.filter(|_| !partial).map(|ttl_max_s| row_end(&self.object, ttl_max_s));
         let is_deleted = quota::is_deleted(&self.object, key.keyspace());
+        let is_lasting = is_lasting(&self.object, key.keyspace());
         let removed = if is_deleted { 0 } else { self.object.removed_bytes(bytes.len()) };
         let removed = u32::try_from(removed).unwrap_or(u32::MAX);
-        let new = NewRow { lsn, digest, object: bytes, partial, is_deleted, removed, ends_at };
+        let new = NewRow {
+            lsn,
+            digest,
+            object: bytes,
+            partial,
+            is_deleted,
+            is_lasting,
+            removed,
+            ends_at,
+        };
         let (value, size) = objects.put(key, &new, self.value)?;
         let totals = [before, Totals::of_row(key, digest, size, partial)];
         let facts = RowFacts::of(key, size, Some(&self.object), ends_at);
@@ -258,4 +264,14 @@ impl<'k, 'v> ExistingRow<'k, 'v> {
         let entries = EntryChanges::between(&self.entries, entries, self.stored.is_some());
         Ok(JoinedRow { value, size, weight: self.object.weight(), totals, change, entries })
     }
+}
+
+/// Returns whether reads show some of an object at any time. Time only hides content, so that is
+/// the case if they show some at the last time.
+fn is_lasting(object: &Object, keyspace: KeyspaceId) -> bool {
+    // An expiring value can hide more under either rule for concurrent values. With both, the
+    // result is right whichever the keyspace has.
+    let lww = if keyspace.is_delete_wins() { Conflict::DeleteWins } else { Conflict::Lww };
+    let last = WallTime(u64::MAX);
+    !object.is_absent(lww, last) && !object.is_absent(Conflict::Siblings, last)
 }

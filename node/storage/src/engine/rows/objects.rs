@@ -5,7 +5,8 @@
 //! outside this module sees only the header of a row and canonical bytes.
 //! Source: docs/design/storage.md#compression.
 //! Invariants: digests cover canonical bytes, so replicas need not agree on compression. A row
-//! whose piece or dictionary is damaged is unreadable, like one with a wrong checksum.
+//! whose piece or dictionary is damaged, or whose digest is not that of its object, is unreadable,
+//! like one with a wrong checksum.
 
 mod codec;
 mod dictionaries;
@@ -55,6 +56,7 @@ pub(super) struct NewRow<'a> {
     pub(super) object: &'a [u8],
     pub(super) partial: bool,
     pub(super) is_deleted: bool,
+    pub(super) is_lasting: bool,
     pub(super) removed: u32,
     pub(super) ends_at: Option<WallTime>,
 }
@@ -73,9 +75,23 @@ impl<T: ReadPairs> Objects<T> {
         Ok(self.object(key, &row)?.map(|object| (row, object)))
     }
 
-    /// Returns the canonical bytes of a row's object; `None` if a piece or the dictionary is
-    /// damaged.
+    /// Returns the canonical bytes of a row's object; `None` if they cannot be unpacked, or do not
+    /// have the stored digest. The checksum cannot notice bytes that were wrong before the row was
+    /// sealed, and replicas that compare such a digest would never see that their objects differ.
     pub(super) fn object<'a>(
+        &self,
+        key: &RowKey,
+        row: &Row<'a>,
+    ) -> Result<Option<Cow<'a, [u8]>>, StoreFailure> {
+        let object = self.unpack(key, row)?;
+        Ok(object.filter(|object| {
+            Digest::of_encoded(&self.digest_key, &key.place(), object) == row.digest
+        }))
+    }
+
+    /// Returns the canonical bytes without computing their digest; `None` if a piece or the
+    /// dictionary is damaged.
+    pub(super) fn unpack<'a>(
         &self,
         key: &RowKey,
         row: &Row<'a>,
@@ -98,19 +114,6 @@ impl<T: ReadPairs> Objects<T> {
         }
     }
 
-    /// Returns the digest of a row; `None` if its dictionary is damaged. The object of a long row
-    /// is not read.
-    pub(super) fn digest(
-        &self,
-        key: &RowKey,
-        row: &Row<'_>,
-    ) -> Result<Option<Digest>, StoreFailure> {
-        if row.digest.is_some() {
-            return Ok(row.digest);
-        }
-        Ok(self.object(key, row)?.map(|object| self.digest_of(key, row, &object)))
-    }
-
     /// Returns the keys of the entries in the table `dictionaries` that a stored value needs.
     pub(super) fn dictionary_keys(
         &self,
@@ -124,11 +127,6 @@ impl<T: ReadPairs> Objects<T> {
         let name = frame
             .and_then(|frame| DictionaryName::in_frame(RowKey::decode(key)?.keyspace(), &frame));
         Ok(name.into_iter().flat_map(DictionaryName::keys).collect())
-    }
-
-    /// Returns the digest of a row whose object was read.
-    pub(super) fn digest_of(&self, key: &RowKey, row: &Row<'_>, object: &[u8]) -> Digest {
-        row.digest.unwrap_or_else(|| Digest::of_encoded(&self.digest_key, &key.place(), object))
     }
 }
 
@@ -167,14 +165,15 @@ impl<'txn> Objects<Bytes<'txn>> {
         new: &NewRow<'_>,
         old: Option<&[u8]>,
     ) -> Result<(Vec<u8>, RowSize), StoreFailure> {
-        let NewRow { lsn, digest, object, partial, is_deleted, removed, ends_at } = *new;
+        let NewRow { lsn, digest, object, partial, is_deleted, is_lasting, removed, ends_at } =
+            *new;
         let compressed = self.codec.compress(&self.dictionaries, key, object)?;
         let key = key.as_bytes();
         let bytes = compressed.as_deref().unwrap_or(object);
         old.map_or(Ok(()), |old| self.remove(key, old))?;
 
-        // A row never exceeds a page. It is *long* if its plain object would. It then stores its
-        // digest, and moves what is still too large after compression into pieces.
+        // A row never exceeds a page. It is *long* if its plain object would. It then moves
+        // what is still too large after compression into pieces.
         let head_bytes = HEAD_BYTES_MAX + usize::from(removed > 0) * size_of::<u32>();
         let fits = |len: usize| key.len() + head_bytes + len <= pieces::LEAF_BYTES;
         let is_long = !fits(object.len());
@@ -184,13 +183,13 @@ impl<'txn> Objects<Bytes<'txn>> {
 
         let packed = Packed {
             is_compressed: compressed.is_some(),
+            is_long,
             pieces_bytes,
             pieces_sum: xxh3_64(pieces),
             tail,
         };
         let size = RowSize { stored: 0, plain: object.len(), is_deleted, removed };
-        let value = Row { lsn, partial, ends_at, size, digest: is_long.then_some(digest), packed }
-            .encode(key);
+        let value = Row { lsn, partial, ends_at, size, digest, is_lasting, packed }.encode(key);
         let stored = value.len() + pieces_bytes;
         Ok((value, RowSize { stored, ..size }))
     }
@@ -243,8 +242,7 @@ impl Snapshot {
 }
 
 impl RowsWriter {
-    /// Stores the key of the digests before the first row. Short rows have no digest, so every
-    /// reader needs the key.
+    /// Stores the key of the digests before the first row. Readers need it to verify them.
     pub(super) fn keep_digest_key(&self, key: &DigestKey) -> Result<(), StoreFailure> {
         if self.reader().snapshot().objects.digest_key == *key {
             return Ok(());

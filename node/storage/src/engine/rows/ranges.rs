@@ -215,8 +215,8 @@ impl<'a> RangeRow<'a> {
         value: &'a [u8],
     ) -> Result<Self, StoreFailure> {
         let content = objects.read(&key, value)?;
-        let totals = content.as_ref().map_or(Totals::UNREADABLE, |(row, object)| {
-            Totals::of_row(&key, objects.digest_of(&key, row, object), row.size, row.partial)
+        let totals = content.as_ref().map_or(Totals::UNREADABLE, |(row, _)| {
+            Totals::of_row(&key, row.digest, row.size, row.partial)
         });
         Ok(Self { key, value, content, totals })
     }

@@ -8,6 +8,7 @@ use std::ops::{Bound, RangeBounds};
 use bytes::Bytes;
 use shoal_protocol::arena::Arena;
 use shoal_protocol::object::Object;
+use shoal_protocol::peer::{SUMMARY_WEIGHT_MAX, Summarizer};
 
 use crate::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::engine::failed;
@@ -78,6 +79,7 @@ impl Snapshot {
             rows: Vec::new(),
             suspect: None,
             finished: true,
+            weight: 0,
             at: self.at,
         };
         let mut parts = request.range.parts().into_iter();
@@ -96,11 +98,10 @@ impl Snapshot {
         range: &RowRange,
         page: &mut ScannedRows,
     ) -> Result<(), StoreFailure> {
-        let bytes_of = |row: &ScannedRow| row.object.as_ref().map_or(0, |(object, _)| object.len());
         let bounds: (Bound<&[u8]>, Bound<&[u8]>) =
             (range.from.as_ref().map(|b| &b[..]), range.to.as_ref().map(|b| &b[..]));
         let start = if request.reverse { bounds.1 } else { bounds.0 };
-        let mut bytes: usize = page.rows.iter().map(bytes_of).sum();
+        let mut bytes: usize = page.rows.iter().map(ScannedRow::object_bytes).sum();
         let end = if request.reverse { bounds.0 } else { bounds.1 };
         let mut ahead = self.read_ahead();
         let mut arena = Arena::default();
@@ -113,7 +114,9 @@ impl Snapshot {
                 let Some(key) = RowKey::decode(key).filter(|key| range.accepts(key)) else {
                     return Ok(true);
                 };
-                page.finished = page.rows.len() < request.rows_max && bytes < request.bytes_max;
+                page.finished = page.rows.len() < request.rows_max
+                    && bytes < request.bytes_max
+                    && page.weight < SUMMARY_WEIGHT_MAX;
                 if page.finished {
                     let count = request.rows_max - page.rows.len();
                     let reverse = request.reverse;
@@ -126,8 +129,14 @@ impl Snapshot {
                             ..RowsLeft::of_bytes(request.bytes_max - bytes)
                         },
                     );
-                    let row = self.scan_row(key, value, &mut arena)?;
-                    bytes += bytes_of(&row);
+                    let row = match &request.examination {
+                        Some(examination) if !examination.joined.contains(&key) => {
+                            let summarizer = &examination.summarizer;
+                            self.examine_row(key, value, summarizer, &mut page.weight)?
+                        }
+                        Some(_) | None => self.scan_row(key, value, &mut arena)?,
+                    };
+                    bytes += row.object_bytes();
                     page.rows.push(row);
                 }
                 Ok(page.finished)
@@ -206,8 +215,34 @@ impl Snapshot {
         Ok(ScannedRow {
             key,
             object: read.map(|(row, object)| (arena.alloc(object), row.lsn)),
+            examined: None,
             damaged,
         })
+    }
+
+    /// Examines a row, and unpacks it only if its header is not enough. The stored digest is
+    /// trusted as far as the checksum goes, because computing it would need the object.
+    fn examine_row(
+        &self,
+        key: RowKey,
+        value: &[u8],
+        summarizer: &Summarizer,
+        weight: &mut usize,
+    ) -> Result<ScannedRow, StoreFailure> {
+        let Some(row) = Row::decode(key.as_bytes(), value).filter(|row| !row.partial) else {
+            return self.scan_row(key, value, &mut Arena::default());
+        };
+
+        let outline = row.outline();
+        let mut object = Bytes::new();
+        if summarizer.needs_object(outline.presence) {
+            let Some(unpacked) = self.objects.unpack(&key, &row)? else {
+                return Ok(ScannedRow { key, object: None, examined: None, damaged: true });
+            };
+            object = unpacked.into_owned().into();
+        }
+        let examined = Some(summarizer.examine(outline, &object, weight));
+        Ok(ScannedRow { key, object: Some((object, row.lsn)), examined, damaged: false })
     }
 }
 

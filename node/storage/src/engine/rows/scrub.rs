@@ -3,9 +3,9 @@
 //! The *scrub* reads all rows in the background, to find damage before a client does, and while
 //! other replicas can still repair it.
 //!
-//! Shape: each row is unpacked and decoded, and must have its entries in the feed, the expiries and
-//! the indexes. Each range is compared with its rows, and each higher range that begins in the step
-//! with its children. The last step compares the partition's counts.
+//! Shape: each row is unpacked, hashed and decoded, and must have its entries in the feed, the
+//! expiries and the indexes. Each range is compared with its rows, and each higher range that
+//! begins in the step with its children. The last step compares the partition's counts.
 //! Source: docs/design/repair.md#scrub.
 //! Invariant: a step changes nothing. It names suspects, which `repair_ranges` checks again.
 

@@ -13,6 +13,7 @@ mod compactions;
 mod compression;
 mod damage;
 mod documents;
+mod examining;
 mod histories;
 mod indexes;
 mod ranges;

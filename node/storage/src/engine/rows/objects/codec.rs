@@ -29,6 +29,8 @@ struct CodecState {
     decoders: Prepared<DDict<'static>, DECODERS_COUNT_MAX>,
     encoders: Prepared<CDict<'static>, ENCODERS_COUNT_MAX>,
     writing: Mutex<WriterState>,
+    #[cfg(test)]
+    decompressed_count: Mutex<usize>,
 }
 
 /// The part that only the writer uses.
@@ -98,6 +100,11 @@ impl Codec {
         frame: &[u8],
         plain_bytes: usize,
     ) -> Result<Option<Vec<u8>>, StoreFailure> {
+        #[cfg(test)]
+        {
+            *locked(&self.0.decompressed_count) += 1;
+        }
+
         let mut object = Vec::with_capacity(plain_bytes);
         let len = if let Some(name) = DictionaryName::in_frame(key.keyspace(), frame) {
             let Some(decoder) = self.0.decoders.get(table, name, DDict::try_create)? else {
@@ -110,6 +117,12 @@ impl Codec {
             DECOMPRESSOR.with_borrow_mut(|context| context.decompress(&mut object, frame))
         };
         Ok((len == Ok(plain_bytes)).then_some(object))
+    }
+
+    /// Returns the number of decompressions since the last call.
+    #[cfg(test)]
+    pub(in crate::engine::rows) fn take_decompressed_count(&self) -> usize {
+        std::mem::take(&mut locked(&self.0.decompressed_count))
     }
 
     /// Drops all that is known of a keyspace, after a change of its stored dictionaries.

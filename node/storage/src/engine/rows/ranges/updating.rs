@@ -397,7 +397,7 @@ struct RowsCheck<'a> {
     span: &'a KeySpan,
     /// These rows were just written, and need not be unpacked.
     changes: &'a [TreeChange],
-    /// Whether there may be damage. Otherwise the pieces of long rows are not read.
+    /// Whether there may be damage. Otherwise only the headers of the rows are read.
     is_thorough: bool,
 }
 
@@ -429,12 +429,7 @@ impl RowsCheck<'_> {
         value: &[u8],
     ) -> Result<Summary, StoreFailure> {
         let totals = match Row::decode(key.as_bytes(), value).filter(|_| !self.is_thorough) {
-            Some(row) => {
-                let digest = tables.objects.digest(key, &row)?;
-                digest.map_or(Totals::UNREADABLE, |digest| {
-                    Totals::of_row(key, digest, row.size, row.partial)
-                })
-            }
+            Some(row) => Totals::of_row(key, row.digest, row.size, row.partial),
             None => RangeRow::read(&tables.objects, key.clone(), value)?.totals,
         };
         Ok(self.fanout.ranked(&tables.objects.digest_key, key, totals))

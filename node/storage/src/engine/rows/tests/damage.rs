@@ -57,7 +57,7 @@ impl World {
             .any(|of| recount::cursor(&self.reader().row_counts, of).unwrap().is_some())
     }
 
-    fn read(&self, row: usize) -> Result<RowRead, StoreFailure> {
+    pub(super) fn read(&self, row: usize) -> Result<RowRead, StoreFailure> {
         let StoreDone::Loaded { mut rows, .. } = self.reader().load(vec![row_key(row)])? else {
             panic!("no rows")
         };
@@ -80,6 +80,7 @@ impl World {
             reverse,
             rows_max: 9,
             bytes_max: 999,
+            examination: None,
         });
         page.is_ok_and(|page| page.rows.is_empty() && page.suspect.is_none())
     }

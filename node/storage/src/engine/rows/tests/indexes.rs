@@ -67,9 +67,9 @@ impl World {
 /// A store without a WAL, whose effects are performed on demand.
 pub(super) struct IndexedStore {
     pub(super) world: World,
-    store: Store,
-    out: Vec<StoreEffect>,
-    events: Vec<StoreEvent>,
+    pub(super) store: Store,
+    pub(super) out: Vec<StoreEffect>,
+    pub(super) events: Vec<StoreEvent>,
     now: Instant,
 }
 
@@ -92,7 +92,7 @@ impl IndexedStore {
         rig
     }
 
-    fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         while !self.out.is_empty() {
             for effect in std::mem::take(&mut self.out) {
                 self.perform(effect);
@@ -101,13 +101,13 @@ impl IndexedStore {
         self.store.check_invariants().unwrap();
     }
 
-    fn perform(&mut self, effect: StoreEffect) {
+    pub(super) fn perform(&mut self, effect: StoreEffect) {
         if let Some(done) = self.complete(effect) {
             self.store.handle(done, &mut self.out, &mut self.events);
         }
     }
 
-    fn complete(&mut self, effect: StoreEffect) -> Option<StoreDone> {
+    pub(super) fn complete(&mut self, effect: StoreEffect) -> Option<StoreDone> {
         let reader = self.world.reader();
         let writer = &mut self.world.writer;
         Some(match effect {
@@ -135,6 +135,9 @@ impl IndexedStore {
                     report: reader.scrub(*step).unwrap(),
                 })
             }
+            StoreEffect::Reads(ReadEffect::Scan(request)) => {
+                StoreDone::Scanned(reader.scan(&request).unwrap())
+            }
             StoreEffect::Reads(ReadEffect::Lookup(mut request)) => StoreDone::LookedUp(
                 LookedUp { result: reader.look_up(&mut request).unwrap(), request: *request }
                     .into(),
@@ -161,7 +164,7 @@ impl IndexedStore {
         delta
     }
 
-    fn apply(&mut self, name: &str, operation: &Operation) {
+    pub(super) fn apply(&mut self, name: &str, operation: &Operation) {
         let delta = self.bind(name, operation);
         self.store.apply(&key(name), &delta, delta.encode(), &mut self.out);
     }
@@ -227,7 +230,7 @@ fn document(field: impl std::fmt::Debug) -> Value {
     Value::json(format!(r#"{{"a":{field:?}}}"#))
 }
 
-fn key(name: &str) -> RowKey {
+pub(super) fn key(name: &str) -> RowKey {
     let (collection, key) = name.split_once('/').unwrap();
     let place = Place {
         keyspace: keyspace(false),
