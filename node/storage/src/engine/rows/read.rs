@@ -132,7 +132,10 @@ impl Snapshot {
                     let row = match &request.examination {
                         Some(examination) if !examination.joined.contains(&key) => {
                             let summarizer = &examination.summarizer;
-                            self.examine_row(key, value, summarizer, &mut page.weight)?
+                            let (row, weight) =
+                                self.examine_row(key, value, summarizer, &mut arena)?;
+                            page.weight += weight;
+                            row
                         }
                         Some(_) | None => self.scan_row(key, value, &mut arena)?,
                     };
@@ -221,28 +224,31 @@ impl Snapshot {
     }
 
     /// Examines a row, and unpacks it only if its header is not enough. The stored digest is
-    /// trusted as far as the checksum goes, because computing it would need the object.
+    /// trusted as far as the checksum goes, because computing it would need the object. Also
+    /// returns the work of the query, in bytes.
     fn examine_row(
         &self,
         key: RowKey,
         value: &[u8],
         summarizer: &Summarizer,
-        weight: &mut usize,
-    ) -> Result<ScannedRow, StoreFailure> {
+        arena: &mut Arena,
+    ) -> Result<(ScannedRow, usize), StoreFailure> {
         let Some(row) = Row::decode(key.as_bytes(), value).filter(|row| !row.partial) else {
-            return self.scan_row(key, value, &mut Arena::default());
+            return Ok((self.scan_row(key, value, arena)?, 0));
         };
 
         let outline = row.outline();
         let mut object = Bytes::new();
         if summarizer.needs_object(outline.presence) {
             let Some(unpacked) = self.objects.unpack(&key, &row)? else {
-                return Ok(ScannedRow { key, object: None, examined: None, damaged: true });
+                return Ok((ScannedRow { key, object: None, examined: None, damaged: true }, 0));
             };
-            object = unpacked.into_owned().into();
+            object = arena.alloc(unpacked);
         }
-        let examined = Some(summarizer.examine(outline, &object, weight));
-        Ok(ScannedRow { key, object: Some((object, row.lsn)), examined, damaged: false })
+
+        let mut weight = 0;
+        let examined = Some(summarizer.examine(outline, &object, &mut weight));
+        Ok((ScannedRow { key, object: Some((object, row.lsn)), examined, damaged: false }, weight))
     }
 }
 
