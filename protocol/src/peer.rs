@@ -10,6 +10,7 @@ mod acks;
 mod refusal;
 mod scan;
 mod stream;
+mod summarizer;
 mod summary;
 
 use std::time::Duration;
@@ -42,6 +43,9 @@ pub use acks::{Applied, RelayedAck, StoreGeneration};
 pub use refusal::Refusal;
 pub use scan::{ListRequest, PeerScan};
 pub use stream::LinkStream;
+pub use summarizer::{
+    ExaminedRow, PageRow, RowOutline, RowPresence, SUMMARY_WEIGHT_MAX, Summarizer,
+};
 pub use summary::{
     Detail, FoundRow, Mismatch, RangeSummary, RowFilter, RowMatch, RowRun, RowSummary, Summarize,
 };
@@ -400,6 +404,9 @@ pub enum NodeRequest {
         synced: Option<SyncedStore>,
         /// The sender's trusted time (docs/design/membership.md#trusted-time).
         trusted_wall: Option<WallTime>,
+        /// Whether the sender has reason to think that its clock is behind. If not, a `wall` that
+        /// seems to be behind was only delayed (docs/design/membership.md#clocks).
+        may_be_behind: bool,
     },
     /// Join this cluster metadata. Response: `Metadata`, with the result once it is durable, or the
     /// refusal `UnknownView` if the receiver lacks the base of the difference.
