@@ -186,12 +186,14 @@ async fn import_checked(
 
     let ledger = input.ledger(&scope(connect, &keyspace)?);
     let merges = !keyspace.info().spec.kind.has_versions();
+    // `--strict` stops at the first line that fails, and a load writes the lines in another order.
+    let may_load = is_new && merges && !args.strict;
     let options = ImportOptions::of_import(args, input.form);
     let importer = Importer { connect: connect.clone(), client, keyspace, options };
 
     // An interrupted load goes on as one, also without `--create`: the ledger of an ordinary import
     // does not know which counters it has added.
-    if (is_new && merges) || first::progress_dir(&ledger).exists() {
+    if may_load || first::progress_dir(&ledger).exists() {
         return first::run(args, &importer, &input, &ledger, is_new).await;
     }
     let is_begun = || Ok::<_, Failure>(importer.open(&ledger)?.resumed().is_some());

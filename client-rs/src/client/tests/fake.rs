@@ -378,6 +378,7 @@ impl FakeCluster {
             ClientRequest::Data(
                 DataRequest::OperateOnCopy(_)
                 | DataRequest::GetPart(..)
+                | DataRequest::Load(_)
                 | DataRequest::Numbered { .. }
                 | DataRequest::ProposeOnce(_)
                 | DataRequest::Step(_),

@@ -78,7 +78,8 @@ pub(crate) fn list_bytes(request: &ClientRequest) -> usize {
         ClientRequest::Turn(turn) => size_of_val(turn.places.as_slice()),
         ClientRequest::Data(DataRequest::Write(write)) => of_contexts(&write.contexts),
         ClientRequest::Data(DataRequest::OperateOnCopy(operate)) => of_contexts(&operate.contexts),
-        ClientRequest::Data(_)
+        ClientRequest::Data(DataRequest::Load(page)) => size_of_val(page.rows.as_slice()),
+ClientRequest::Data(_)
         | ClientRequest::Keyspace(_)
         | ClientRequest::Cluster(_)
         | ClientRequest::Access(_) => 0,

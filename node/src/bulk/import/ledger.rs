@@ -68,8 +68,8 @@ pub(super) enum Counted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BegunLoad {
     pub(super) author: LoadAuthor,
-    /// The blake3 hash of its objects.
-    pub(super) hash: [u8; 32],
+    /// The blake3 hash of its objects; `None` once ordinary writes have taken over.
+    pub(super) hash: Option<[u8; 32]>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -49,19 +49,23 @@ pub(super) async fn send_batch(
 
     let (numbers, rows): (Vec<u64>, Vec<LoadRow>) =
         rows_of(applier, &author, text).into_iter().unzip();
-    let begun = BegunLoad { author, hash: hash_of(&rows) };
-    let ended = LoadedBatch { lines: LineSet::default(), ended_session: Some(author.grant) };
+    let begun = BegunLoad { author, hash: Some(hash_of(&rows)) };
+    let end = || {
+        // Ordinary writes take over. No later run may send the pages on top of them.
+        applier.ledger().begin_load(BegunLoad { author, hash: None })?;
+        Ok(LoadedBatch { lines: LineSet::default(), ended_session: Some(author.grant) })
+    };
     match earlier {
         None => applier.ledger().begin_load(begun)?,
         // Another version or other options have made these rows. The same dots must never get other
         // content, or the replicas would differ for ever.
-        Some(earlier) if earlier != begun => return Ok(ended),
+        Some(earlier) if earlier != begun => return end(),
         Some(_) => {}
     }
 
     match send_pages(&applier.client, &author, author.pages(info.id, rows)).await {
         Ok(()) => Ok(LoadedBatch { lines: numbers.into_iter().collect(), ended_session: None }),
-        Err(Error::Request(RequestError::SessionExpired)) => Ok(ended),
+        Err(Error::Request(RequestError::SessionExpired)) => end(),
         Err(Error::Request(RequestError::ForeignSession)) => {
             Err(Failure::from(Error::Request(RequestError::ForeignSession))
                 .hint("continue with a token of the same name as before"))
@@ -142,7 +146,11 @@ async fn send_pages(
                 Err(error) if is_transient(&error) && progress_at.elapsed() < RETRY_FOR => {
                     pages.push(page);
                 }
-                Err(error) => return Err(error),
+                Err(error) => {
+                    // Ordinary writes may follow, and their reads must see what these pages store.
+                    results.count().await;
+                    return Err(error);
+                }
             }
         }
 

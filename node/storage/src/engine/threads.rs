@@ -5,6 +5,7 @@
 //! Invariants: each storage thread runs under `guarded`; after a failure a storage thread reports
 //! `Failed` last and does nothing more; everything reported as done stays done.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
 use super::free_space::{FreeSpaceMonitor, SharedRowsSpace};
@@ -326,41 +327,43 @@ fn ingest(
     loads: Vec<Ingest>,
     rest: &mut Rest,
 ) -> Result<Vec<StoreDone>, StoreFailure> {
-    let mut all: Vec<IngestRow> = loads.iter().flat_map(|load| load.rows.iter().cloned()).collect();
-    all.sort_by(|a, b| a.key.cmp(&b.key));
+    let mut done = Vec::new();
+    for run in runs_without_common_key(loads) {
+        let mut all: Vec<IngestRow> =
+            run.iter().flat_map(|load| load.rows.iter().cloned()).collect();
+        all.sort_by(|a, b| a.key.cmp(&b.key));
+        let Some(Ingest { lww, no_dictionary, indexes, digest_key, free_space, .. }) = run.last()
+        else {
+            continue;
+        };
+        let rules = RowRules { lww, no_dictionary, indexes, digest_key, free_space: *free_space };
+        let mut written = rows.ingest(&all, rules, rest)?;
 
-    let mut written = Vec::new();
-    match loads.last() {
-        // Usually no key is in two of the loads, and they can be written as one.
-        Some(Ingest { lww, no_dictionary, indexes, digest_key, free_space, .. })
-            if all.is_sorted_by(|a, b| a.key < b.key) =>
-        {
-            written.push(rows.ingest(
-                &all,
-                RowRules { lww, no_dictionary, indexes, digest_key, free_space: *free_space },
-                rest,
-            )?);
-        }
-        Some(_) | None => {
-            for Ingest {
-                rows: load, lww, no_dictionary, indexes, digest_key, free_space, ..
-            } in &loads
-            {
-                written.push(rows.ingest(
-                    load,
-                    RowRules { lww, no_dictionary, indexes, digest_key, free_space: *free_space },
-                    rest,
-                )?);
-            }
+        // The first completion reports what the whole transaction has written.
+        for Ingest { id, rows, .. } in run {
+            let keys = rows.iter().map(|row| row.key.clone()).collect();
+            done.push(StoreDone::Ingested { id, keys, written: std::mem::take(&mut written) });
         }
     }
+    Ok(done)
+}
 
-    let mut written = written.into_iter();
-    let done = |Ingest { id, rows, .. }: Ingest| {
-        let keys = rows.iter().map(|row| row.key.clone()).collect();
-        StoreDone::Ingested { id, keys, written: written.next().unwrap_or_default() }
-    };
-    Ok(loads.into_iter().map(done).collect())
+/// Splits loads where a key occurs again, because a transaction takes each key once. Usually they
+/// stay one run. A page that was sent twice begins another.
+fn runs_without_common_key(loads: Vec<Ingest>) -> Vec<Vec<Ingest>> {
+    let mut runs = Vec::new();
+    let mut run = Vec::new();
+    let mut keys = BTreeSet::new();
+    for load in loads {
+        if load.rows.iter().any(|row| keys.contains(&row.key)) {
+            runs.push(std::mem::take(&mut run));
+            keys.clear();
+        }
+        keys.extend(load.rows.iter().map(|row| row.key.clone()));
+        run.push(load);
+    }
+    runs.push(run);
+    runs
 }
 
 /// Reads rows, without waiting for the other storage threads. Clones can work in parallel.

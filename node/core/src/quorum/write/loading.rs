@@ -22,7 +22,7 @@ use shoal_protocol::peer::ApplyCause;
 
 use super::Write;
 use super::payload::Payload;
-use crate::quorum::{ClusterView, OpContext, Scope, validate};
+use crate::quorum::{ClusterView, OpContext, Scope, VIEW_RETRY, validate};
 use crate::rules::Rule;
 
 impl Write {
@@ -71,10 +71,14 @@ impl Write {
         let now = cx.cluster.now.instant;
         let wait = SLOW_REPLICA_WAIT.min(cx.deadline.since(now) / 2);
         let until = *self.page_responds_at.get_or_insert(now + wait);
-        if now < until {
-            cx.wake_at(until);
+        if now >= until {
+            return false;
         }
-        now < until
+
+        // An operation has only one timer, and a replica with another view must be asked again.
+        let has_retry = !self.replicas.to_retry.is_empty();
+        cx.wake_at(if has_retry { until.min(now + VIEW_RETRY) } else { until });
+        true
     }
 }
 
@@ -98,4 +102,4 @@ fn check_object(
 /// How long a page waits for the remaining replicas after its quorum. Guess: several commits of a
 /// busy store. With a shorter time, a slightly slower replica would fall behind; with a longer one,
 /// a hung replica would slow the load down more.
-const SLOW_REPLICA_WAIT: Duration = Duration::from_secs(2);
+pub(super) const SLOW_REPLICA_WAIT: Duration = Duration::from_secs(2);

@@ -23,10 +23,11 @@ use std::time::Duration;
 
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
-use shoal_protocol::peer::{Applied, PeerResponse, Refusal, RelayedAck, ReplicaRequest};
+use shoal_protocol::peer::{Applied, ApplyCause,  PeerResponse, Refusal, RelayedAck, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
 use super::Write;
+use super::loading::SLOW_REPLICA_WAIT;
 use super::payload::Payload;
 use crate::quorum::{ClusterView, OpContext, Scope, Step, VIEW_RETRY, validate};
 
@@ -192,6 +193,8 @@ impl Write {
         };
         let now = cx.cluster.now.instant;
         let is_running = !self.has_responded();
+        let is_page = self.content.cause == ApplyCause::Load;
+        let timeout = if is_page { PAGE_RELAY_TIMEOUT } else { RELAY_TIMEOUT };
         let mut wake: Option<Instant> = None;
 
         for region in &mut self.relays.regions {
@@ -202,7 +205,7 @@ impl Write {
                 Some(node) if region.next_at.is_none_or(|at| is_needed && at <= now) => {
                     region.asked.push(node);
                     region.waiting.push(node);
-                    region.next_at = Some(now + cx.cluster.crossing(node) + RELAY_TIMEOUT);
+                    region.next_at = Some(now + cx.cluster.crossing(node) + timeout);
                     for owner in &region.owners {
                         self.tally.await_again(*owner);
                     }
@@ -295,3 +298,6 @@ impl Write {
 /// shorter time sends more second copies between regions; a longer one stalls writes whose relay
 /// has died.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(200);
+/// The same for a page of a bulk load. Its relay responds only after a commit of the rows, and
+/// after its wait for slow replicas.
+const PAGE_RELAY_TIMEOUT: Duration = SLOW_REPLICA_WAIT.saturating_mul(2);

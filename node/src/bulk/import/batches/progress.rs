@@ -11,7 +11,7 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::bulk::durable::{lock_directory, make_durable_directory, write_durably};
-use crate::bulk::import::LineCounts;
+use crate::bulk::import::{BATCH_BYTES, LineCounts};
 use crate::terminal::failure::Failure;
 
 pub(super) struct FinishedBatches {
@@ -41,14 +41,20 @@ impl FinishedBatches {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Default::default(),
             read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(fail)?,
         };
-        let is_load = directory.join(LOAD).try_exists().map_err(fail)?;
+        let is_load = match std::fs::read_to_string(directory.join(LOAD)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+            Err(error) => return Err(fail(error)),
+            Ok(size) if size == BATCH_BYTES.to_string() => true,
+            // Finished batches are skipped by their number, so they must have the same lines.
+            Ok(_) => return Err(fail(io::Error::other("another version has begun this load"))),
+        };
         Ok(Self { directory, _lock: lock, is_load, count, lines, early: BTreeMap::new() })
     }
 
     /// Stores that the batches are sent as pages. No batch may have begun.
     pub(super) fn begin_load(&mut self) -> Result<(), Failure> {
         self.is_load = true;
-        write_durably(&self.directory.join(LOAD), &[])
+        write_durably(&self.directory.join(LOAD), BATCH_BYTES.to_string().as_bytes())
             .map_err(|error| Failure::file(&self.directory, &error))
     }
 
@@ -77,6 +83,7 @@ impl FinishedBatches {
 }
 
 const FINISHED: &str = "finished.json";
+/// Exists if the batches are sent as pages, and holds their size.
 const LOAD: &str = "load";
 
 #[cfg(test)]
