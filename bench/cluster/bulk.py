@@ -113,7 +113,7 @@ def wait_until_flushed(servers):
 
 
 def drop(servers, keyspace):
-    servers.must("keyspace", "drop", keyspace, "--yes")
+    servers.must("keyspace", "drop", keyspace, "--now", "--yes")
     servers.wait_until(
         lambda: all(servers.metric(index, "rows_bytes") < 1 << 20 for index in servers.running())
     )

@@ -92,11 +92,15 @@ mod transport;
 pub use shoal_protocol::access::{CallerInfo, Credential, Grant, LimitsChange, TenantLimits};
 pub use shoal_protocol::address::{Address, KeyspaceName};
 pub use shoal_protocol::causality::EncodedContext;
+pub use shoal_protocol::client::DroppedKeyspace;
 pub use shoal_protocol::client::{
     Cursor, KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, MemberStatus,
     MemberView, NodeEndpoint, QuorumMode, Routes, Status, Written,
 };
 pub use shoal_protocol::conditional::{Change, Condition, Done, IdempotencyKey, Unmet, Version};
+pub use shoal_protocol::diagnostics::{
+    CostReport, LogChange, LogView, RequestShape, RequestTotals, ShapeCost,
+};
 pub use shoal_protocol::error::{Quota, RequestError, Resource};
 pub use shoal_protocol::group::{
     Group, GroupChange, GroupMember, GroupRefusal, Invitation, InvitationId, InvitationSecret,

@@ -135,6 +135,8 @@ enum Command {
     Repeat,
     /// Print a node's status and its view of the other nodes.
     Status(cluster::status::StatusArgs),
+    Top(cluster::top::Args),
+    LogLevel(cluster::log_level::Args),
     /// Print the members as one node sees them, or as every node sees them.
     Members(cluster::members::Args),
     /// Choose the nodes that hold data: join, leave or remove nodes, and follow the rebalancing.
@@ -218,11 +220,12 @@ fn run(connect: Connect, command: Command, out: &mut Output) -> Result<(), Failu
         return out.bytes(&script);
     }
     // Only these commands move so much data that one thread could not serve their connections.
-    let mut builder = if matches!(command, Command::Backup(_) | Command::Restore(_)) {
-        tokio::runtime::Builder::new_multi_thread()
-    } else {
-        tokio::runtime::Builder::new_current_thread()
-    };
+    let mut builder =
+        if matches!(command, Command::Backup(_) | Command::Restore(_) | Command::Import(_)) {
+            tokio::runtime::Builder::new_multi_thread()
+        } else {
+            tokio::runtime::Builder::new_current_thread()
+        };
     let runtime = builder.enable_all().build()?;
     let done = runtime.block_on(dispatch(&connect, command, out));
     runtime.block_on(shoal_client::close_all_connections());
@@ -242,6 +245,8 @@ fn dispatch<'a>(
         Command::Server(args) => Box::pin(server::run(args)),
         Command::Dev(args) => Box::pin(dev::run(args, connect, out)),
         Command::Keyspace(command) => Box::pin(cluster::keyspace::run(command, connect, out)),
+        Command::Top(args) => Box::pin(cluster::top::run(args, connect, out)),
+        Command::LogLevel(args) => Box::pin(cluster::log_level::run(args, connect, out)),
         Command::Quota(command) => Box::pin(cluster::quota::run(command, connect, out)),
         Command::Group(command) => Box::pin(data::group::run(command, connect, out)),
         Command::Get(args) => Box::pin(data::keys::get(args, connect, out)),

@@ -40,7 +40,8 @@ pub use keyspace::{KeyspaceKind, KeyspaceSpec};
 pub use lifetimes::row_end;
 pub use load::{LoadPage, LoadRow};
 pub use request::{
-    AccessRequest, BatchItem, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest,
+    AccessRequest, BatchItem, BulkAction, ClientRequest, ClusterRequest, DataRequest,
+    KeyspaceRequest,
 };
 pub use scan::{Cursor, Find, Page, Scan, ScanScope};
 pub use subject::{
@@ -272,6 +273,12 @@ pub enum ClientResponse {
     Transacted(crate::transaction::TransactionOutcome),
     /// The turn has begun, or has ended.
     Turn,
+    /// The keyspaces that can be brought back, the latest drop first.
+    DroppedKeyspaces(Vec<DroppedKeyspace>),
+    /// The costliest requests.
+    Costs(crate::diagnostics::CostReport),
+    /// The log filter of each known member, in id order.
+    LogFilters(Vec<crate::diagnostics::LogView>),
     /// The result of a step of a transaction. It never leaves the node, so it has no encoding.
     #[serde(skip)]
     Stepped(Box<crate::transaction::StepResult>),
@@ -416,6 +423,15 @@ pub struct KeyspaceInfo {
     /// Where it is stored; `None` while the cluster names no regions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub area: Option<Area>,
+}
+
+/// A keyspace that was dropped, and whose rows are still kept.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DroppedKeyspace {
+    /// The keyspace, with its last name.
+    pub info: KeyspaceInfo,
+    /// When it was dropped.
+    pub dropped_at: WallTime,
 }
 
 /// The holders of every partition of a replication class.

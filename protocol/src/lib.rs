@@ -29,6 +29,7 @@ pub mod client;
 pub mod cluster;
 pub mod codec;
 pub mod conditional;
+pub mod diagnostics;
 pub mod distance;
 pub mod document;
 pub mod error;

@@ -470,6 +470,11 @@ pub enum NodeRequest {
         /// Whether the sender has found the receiver slow in its earlier measurements.
         is_slow: bool,
     },
+    /// Return the receiver's costliest requests, as far as they may enter this region. Response:
+    /// `Costs`.
+    Costs(String),
+    /// Return the receiver's log filter, after a change of it. Response: `LogFilter`.
+    LogFilter(Option<crate::diagnostics::LogChange>),
 }
 
 /// Why a delta is applied. Metrics count each cause separately.
@@ -611,6 +616,10 @@ pub enum PeerResponse {
     Relayed(Vec<RelayedAck>),
     /// The receiver's report on each other region.
     Regions(Vec<RegionLink>),
+    /// The receiver's costliest requests.
+    Costs(Vec<crate::diagnostics::ShapeCost>),
+    /// The log filter that an operator has set at the receiver, if any.
+    LogFilter(Option<String>),
 }
 
 impl PeerResponse {

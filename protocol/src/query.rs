@@ -16,6 +16,7 @@ mod number;
 mod path;
 mod range;
 mod select;
+mod shape;
 mod term;
 
 use std::collections::BTreeSet;

@@ -507,8 +507,11 @@ class Methods(Queries, Groups):
         After an error some keys may be deleted; call it again to delete the rest. Listing the keys
         needs a read quorum, whatever `w` is.
         """
-        keyspace = Address.path_of(address).split("/")[0]
+        keyspace, _, collection = Address.path_of(address).partition("/")
         listing = scanning(address, below, keys=True, level=level, **key_range(prefix, None, None))
+        if not dry_run:
+            yield from self._announce_clear(keyspace, collection)
+
         pages = Pages(self._cluster, listing, Entry.of_response, None, None)
         count = 0
         while pages.has_more:
@@ -530,6 +533,12 @@ class Methods(Queries, Groups):
                 level,
             )
         return count
+
+    def _announce_clear(self, keyspace: str, collection: str) -> Call[None]:
+        """Lets a node write the clear to its audit log. Both names are percent-encoded."""
+        body = encode_json({"collection": collection or None})
+        request = Request("POST", f"keyspaces/{keyspace}/clears", body=body)
+        yield from self._cluster.request(request, self._cluster.deadline(), Keyspace.of)
 
     def _delete_all(
         self, items: list[Json], w: int | None, level: Level | None = None
@@ -577,7 +586,7 @@ class Methods(Queries, Groups):
 
     @method
     def drop_keyspace(self, name: str) -> Call[None]:
-        """Removes a keyspace with all its data."""
+        """Drops a keyspace. For a day, `shoal keyspace undrop` brings it back with its data."""
         return self._change_keyspace("DELETE", name, b"")
 
     def _wait_for_key(self, address: Address | str) -> Call[float]:

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use shoal_protocol::access::{self, Credential, Grant, LimitsChange, Proof, TenantLimits};
 use shoal_protocol::address::{Address, KeyspaceName};
 use shoal_protocol::client::{
-    AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceChange, KeyspaceInfo,
-    KeyspaceRequest, KeyspaceSpec, MemberView, Routes, Status,
+    AccessRequest, BulkAction, ClientRequest, ClientResponse, ClusterRequest, DroppedKeyspace,
+    KeyspaceChange, KeyspaceInfo, KeyspaceRequest, KeyspaceSpec, MemberView, Routes, Status,
 };
 use shoal_protocol::cluster::{LayoutChange, Layouts};
+use shoal_protocol::diagnostics::{CostReport, LogChange, LogView};
 use shoal_protocol::healing::{Explanation, RateOverride, RepairView};
-use shoal_protocol::id::{CredentialId, NodeId, ReplicationClass};
+use shoal_protocol::id::{CredentialId, KeyspaceId, NodeId, ReplicationClass};
 use shoal_protocol::index::{IndexInfo, IndexRequest, IndexSpec};
 use shoal_protocol::quota::{QuotaInfo, QuotaRequest, QuotaScope};
 use shoal_protocol::region::{Area, RegionSync, RegionView};
@@ -96,8 +97,8 @@ impl Client {
         .await
     }
 
-    /// Drops a keyspace with all its data and returns its last settings. A new keyspace with the
-    /// same name starts empty.
+    /// Drops a keyspace and returns its last settings. A new keyspace with the same name starts
+    /// empty. The data is kept for at least a day, for [`Client::undrop_keyspace`].
     ///
     /// # Errors
     /// `unknown_keyspace`, `unknown`, or no node responded.
@@ -108,6 +109,93 @@ impl Client {
             Repeat::CountsAgain,
         )
         .await
+    }
+
+    /// Drops for good the keyspace with this name and all dropped ones that had it, or only the one
+    /// with this id. Their space is freed at once.
+    ///
+    /// # Errors
+    /// `unknown_keyspace`, `unknown`, or no node responded.
+    pub async fn drop_keyspace_now(
+        &self,
+        name: &str,
+        id: Option<KeyspaceId>,
+    ) -> Result<KeyspaceInfo, Error> {
+        let request = KeyspaceRequest::DropNow { name: KeyspaceName::new(name)?, id };
+        self.administer(ClientRequest::Keyspace(request), Repeat::CountsAgain).await
+    }
+
+    /// Brings back the keyspace that was dropped last under this name, or the one with this id,
+    /// with its indexes and quotas. With `new_name`, it gets that name, and the grants of that name.
+    ///
+    /// # Errors
+    /// `unknown_keyspace`: there is none, or it was purged. `keyspace_exists`: its name is in use.
+    /// `forbidden` without the right `admin` for both names. `unknown`, or no node responded.
+    pub async fn undrop_keyspace(
+        &self,
+        name: &str,
+        id: Option<KeyspaceId>,
+        new_name: Option<&str>,
+    ) -> Result<KeyspaceInfo, Error> {
+        let new_name = new_name.map(KeyspaceName::new).transpose()?;
+        let request = KeyspaceRequest::Undrop { name: KeyspaceName::new(name)?, id, new_name };
+        self.administer(ClientRequest::Keyspace(request), Repeat::CountsAgain).await
+    }
+
+    /// Returns the dropped keyspaces that the caller can bring back, the latest drop first.
+    ///
+    /// # Errors
+    /// No node responded.
+    pub async fn list_dropped_keyspaces(&self) -> Result<Vec<DroppedKeyspace>, Error> {
+        let request = ClientRequest::Keyspace(KeyspaceRequest::ListDropped);
+        let response = self.engine.cluster_request(request, Repeat::Reads).await?;
+        if let ClientResponse::DroppedKeyspaces(all) = response {
+            Ok(all)
+        } else {
+            Err(not_a("list of keyspaces"))
+        }
+    }
+
+    /// Lets a node write to its audit log that this client is about to change many keys.
+    ///
+    /// # Errors
+    /// `unknown_keyspace`, `forbidden`, or no node responded.
+    #[doc(hidden)]
+    pub async fn announce(
+        &self,
+        name: KeyspaceName,
+        collection: Option<bytes::Bytes>,
+        action: BulkAction,
+    ) -> Result<(), Error> {
+        let request =
+            ClientRequest::Keyspace(KeyspaceRequest::Announce { name, collection, action });
+        self.engine.cluster_request(request, Repeat::Reads).await.map(drop)
+    }
+
+    /// Returns the costliest requests of the last 15 to 30 minutes, as `shoal top` prints them.
+    ///
+    /// # Errors
+    /// `forbidden` without `admin:*`, or no node responded.
+    pub async fn costliest_requests(&self) -> Result<CostReport, Error> {
+        let response = self.engine.ask_cluster(ClusterRequest::Costs).await?;
+        if let ClientResponse::Costs(report) = response {
+            Ok(report)
+        } else {
+            Err(not_a("report on costs"))
+        }
+    }
+
+    /// Returns what each node logs, after a change if there is one.
+    ///
+    /// # Errors
+    /// `forbidden` without `admin:*`, or no node responded.
+    pub async fn log_filters(&self, change: Option<LogChange>) -> Result<Vec<LogView>, Error> {
+        let response = self.engine.ask_cluster(ClusterRequest::LogFilters(change)).await?;
+        if let ClientResponse::LogFilters(views) = response {
+            Ok(views)
+        } else {
+            Err(not_a("list of log filters"))
+        }
     }
 
     /// Returns the nodes that hold each partition of a replication class of keyspaces.
@@ -541,6 +629,10 @@ const fn name_of(request: &KeyspaceRequest) -> &'static str {
         KeyspaceRequest::Set { .. } => "set_keyspace",
         KeyspaceRequest::Drop { .. } => "drop_keyspace",
         KeyspaceRequest::Indexes { .. } => "indexes",
+        KeyspaceRequest::DropNow { .. } => "drop_keyspace_now",
+        KeyspaceRequest::Undrop { .. } => "undrop_keyspace",
+        KeyspaceRequest::ListDropped => "list_dropped_keyspaces",
+        KeyspaceRequest::Announce { .. } => "announce",
     }
 }
 

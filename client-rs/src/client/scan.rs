@@ -22,7 +22,8 @@ use shoal_protocol::address::{Address, Place};
 use shoal_protocol::backup::BackupRequest;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    self, ClientRequest, ClientResponse, Cursor, DataRequest, Find, SCAN_LIMIT_MAX, ScanScope,
+    self, BulkAction, ClientRequest, ClientResponse, Cursor, DataRequest, Find, SCAN_LIMIT_MAX,
+    ScanScope,
 };
 use shoal_protocol::conditional::{Condition, Version};
 use shoal_protocol::error::RequestError;
@@ -393,7 +394,8 @@ impl Scan {
     }
 
     /// Deletes the rows, page by page, and returns their number; `count` tells it beforehand. Each
-    /// key is read first, so content that is written after that read stays.
+    /// key is read first, so content that is written after that read stays. A node's audit log gets
+    /// a line.
     ///
     /// # Errors
     /// `config` for a query, because its rows can stop matching before they are deleted.
@@ -406,6 +408,17 @@ impl Scan {
                 reason: "`delete` takes a range of keys, and no conditions or order".into(),
             });
         }
+
+        let collection = match &self.request.scope {
+            ScanScope::Collection(collection) => Some(collection),
+            scope @ (ScanScope::Partition(_)
+            | ScanScope::Keyspace
+            | ScanScope::Subtree(_)
+            | ScanScope::SubtreeInPartition(..)) => scope.root(),
+        };
+        self.client
+            .announce(self.info.name.clone(), collection.cloned(), BulkAction::Clear)
+            .await?;
 
         let mut scan = self.keys_only();
         let mut count = Count { rows: 0, complete: true };

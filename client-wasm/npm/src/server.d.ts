@@ -334,7 +334,7 @@ export class Client implements AsyncDisposable {
   ): Promise<CollectionSize[]>;
   /** Creates a keyspace, or fails with `keyspace_exists`. */
   createKeyspace(name: string, options: CallOptions & KeyspaceSettings): Promise<void>;
-  /** Removes a keyspace with all its data. */
+  /** Drops a keyspace. For a day, `shoal keyspace undrop` brings it back with its data. */
   dropKeyspace(name: string, options?: CallOptions): Promise<void>;
 
   /** Returns the caller, and its grants outside of groups. */

@@ -45,7 +45,7 @@ mod invariants;
 mod peers;
 mod requester;
 #[cfg(test)]
-mod rig;
+pub(crate) mod rig;
 mod scheduling;
 mod serving;
 mod step;
@@ -89,8 +89,8 @@ pub use crate::cluster::directory_check::NotesError;
 use crate::cluster::directory_check::{self, DirectoryCheck};
 use crate::decommission::Decommission;
 use crate::gc::{RecordError, TombstoneGc};
-pub use crate::report::NodeMetrics;
 use crate::report::ReportCollector;
+pub use crate::report::{MeasuredRequest, NodeMetrics, RequestSubject};
 
 use crate::cluster::metadata::{
     ClusterMetadata, FormationConfig, MetadataConfig, MetadataInput, StateError,
@@ -147,6 +147,9 @@ pub struct Node {
     lookups: Lookups,
     /// Requests of operators that wait for the reports of all nodes.
     reports: ReportCollector<ClientTag>,
+    costs: crate::report::RequestCosts,
+    /// The log filter that an operator has set since the start.
+    log_filter: Option<String>,
 
     // Admission control.
     /// The memory limit for clients.
@@ -269,6 +272,8 @@ impl Node {
             slow_nodes: SlowNodes::default(),
             decommission: Decommission::default(),
             reports: ReportCollector::new(),
+            costs: crate::report::RequestCosts::new(now.instant),
+            log_filter: None,
             routing: Routing::default(),
             buffers: Buffers::default(),
             is_traced: false,

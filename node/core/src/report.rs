@@ -13,6 +13,7 @@
 //!   that an operator looks for.
 
 mod collections;
+mod costs;
 mod explain;
 mod key_reads;
 mod layouts;
@@ -36,6 +37,8 @@ use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 
+pub(crate) use self::costs::RequestCosts;
+pub use self::costs::{MeasuredRequest, RequestSubject};
 use self::key_reads::KeyReads;
 pub use self::metrics::NodeMetrics;
 pub(crate) use self::status::{Audience, formation_progress};

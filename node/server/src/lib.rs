@@ -41,6 +41,7 @@ pub use quic::packets::PacketCheck;
 pub use runtime::renewal::Renewer;
 pub use runtime::server::{Facts, RunningServer, Server, ServerFailure, StartError, Stopper};
 pub use runtime::sockets::Sockets;
+pub use telemetry::log_filter::on_log_filter;
 
 use std::sync::OnceLock;
 

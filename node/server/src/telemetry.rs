@@ -2,6 +2,7 @@
 //! metrics.
 
 pub(crate) mod audit;
+pub(crate) mod log_filter;
 pub(crate) mod region_traffic;
 pub(crate) mod request_times;
 pub(crate) mod resources;

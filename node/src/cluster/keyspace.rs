@@ -1,11 +1,10 @@
 //! `shoal keyspace`: creates, lists, changes and drops keyspaces.
 
 use std::fmt;
-use std::time::Duration;
 
 use clap::ValueEnum;
-use serde_json::json;
-use shoal_client::{Client, Count};
+
+use shoal_client::Client;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{
     KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode,
@@ -15,10 +14,11 @@ use shoal_protocol::object::Conflict;
 use shoal_protocol::region::{Area, Level};
 use shoal_server::json::reports::KeyspaceDocument;
 
+use super::dropping::{self, DropArgs, UndropArgs};
 use super::region::{self, AreaChange};
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::{Output, confirms, plural};
+use crate::terminal::output::Output;
 
 /// Create, list, show, change or drop keyspaces.
 #[derive(Debug, clap::Subcommand)]
@@ -26,7 +26,11 @@ pub(crate) enum Command {
     /// Create a keyspace. Only --quorum, --ttl, --level and its regions can be changed later.
     Create(CreateArgs),
     /// List all keyspaces.
-    List,
+    List {
+        /// List those that were dropped, and can be brought back.
+        #[arg(long)]
+        dropped: bool,
+    },
     /// Show one keyspace.
     Show {
         /// Name of the keyspace.
@@ -35,15 +39,11 @@ pub(crate) enum Command {
     },
     /// Change the settings that can be changed.
     Set(SetArgs),
-    /// Drop a keyspace with all of its data. Prints the number of its keys and asks first.
-    Drop {
-        /// Name of the keyspace.
-        #[arg(value_parser = name)]
-        name: KeyspaceName,
-        /// Do not ask.
-        #[arg(long, short)]
-        yes: bool,
-    },
+    /// Drop a keyspace. Prints the number of its keys and asks first. It can be brought back for a
+    /// day.
+    Drop(DropArgs),
+    /// Bring a dropped keyspace back, with its indexes and quotas.
+    Undrop(UndropArgs),
 }
 
 /// Create a keyspace. Only --quorum, --ttl, --level and its regions can be changed later.
@@ -226,7 +226,8 @@ pub(crate) async fn run(
         Command::Create(CreateArgs { name, w, settings }) => {
             vec![settings.create(&client, &name, w).await?]
         }
-        Command::List => client.list_keyspaces().await?,
+        Command::List { dropped: true } => return dropping::list(&client, out).await,
+        Command::List { dropped: false } => client.list_keyspaces().await?,
         Command::Show { name } => vec![client.show_keyspace(name.as_str()).await?],
         Command::Set(SetArgs { name, quorum, ttl, level, placement }) => {
             let change = KeyspaceChange {
@@ -248,52 +249,10 @@ pub(crate) async fn run(
                 vec![client.set_keyspace(name.as_str(), change).await?]
             }
         }
-        Command::Drop { name, yes } => {
-            return drop_keyspace(&client, name.as_str(), yes, out).await;
-        }
+        Command::Drop(args) => return dropping::drop(args, &client, out).await,
+        Command::Undrop(args) => vec![dropping::undrop(args, &client).await?],
     };
     print(&keyspaces, out)
-}
-
-async fn drop_keyspace(
-    client: &Client,
-    name: &str,
-    yes: bool,
-    out: &mut Output,
-) -> Result<(), Failure> {
-    // A keyspace that is huge, or cannot be read, can still be dropped.
-    let keyspace = client.keyspace(name).await?;
-    let count =
-        tokio::time::timeout(COUNT_WITHIN, keyspace.scan().limit(COUNTED_KEYS_MAX).count()).await;
-    let Count { rows, complete } =
-        count.ok().and_then(Result::ok).unwrap_or(Count { rows: 0, complete: false });
-    let complete = complete && rows < COUNTED_KEYS_MAX;
-    let keys = match (rows, complete) {
-        (_, true) => plural(rows, "key"),
-        (0, false) => "an unknown number of keys".to_owned(),
-        (_, false) => format!("at least {}", plural(rows, "key")),
-    };
-
-    if !yes && !confirms(format_args!("Drop keyspace {name} with {keys}? This cannot be undone."))?
-    {
-        let failure = Failure::usage(format!("keyspace {name} has {keys}; nothing was dropped"));
-        return Err(failure.hint("--yes drops it without confirmation"));
-    }
-
-    // The question may have been open for long. The answer holds only for the keyspace that was
-    // counted.
-    if client.show_keyspace(name).await?.id != keyspace.info().id {
-        return Err(Failure::usage(format!(
-            "keyspace {name} was created again meanwhile; nothing was dropped"
-        )));
-    }
-
-    let id = client.drop_keyspace(name).await?.id.to_string();
-    if out.is_json() {
-        return out
-            .document(&json!({ "dropped": name, "id": id, "keys": rows, "complete": complete }));
-    }
-    out.line(format_args!("dropped keyspace {name} with {keys}"))
 }
 
 fn print(keyspaces: &[KeyspaceInfo], out: &mut Output) -> Result<(), Failure> {
@@ -389,7 +348,3 @@ fn ttl(text: &str) -> Result<Ttl, String> {
 
 /// The value that stands for a majority in `ReplicationClass`.
 const MAJORITY: u8 = 0;
-/// A drop counts no more keys than this, and for no longer. That is enough to tell that the
-/// keyspace is in use.
-const COUNTED_KEYS_MAX: u64 = 10_000;
-const COUNT_WITHIN: Duration = Duration::from_secs(5);

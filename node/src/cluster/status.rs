@@ -14,7 +14,7 @@ use super::{members, redundancy, transfer};
 use crate::connection::Connect;
 use crate::connection::config::{ConfigSource, is_complete, operator_of, url_of};
 use crate::terminal::failure::{CONFIG, Failure, NOT_SERVING};
-use crate::terminal::output::{Output, note};
+use crate::terminal::output::{Output, note, plural};
 
 /// Arguments of `shoal connect-info`.
 #[derive(Debug, clap::Args)]
@@ -74,6 +74,16 @@ pub(crate) async fn status(
     out.line(format_args!("replicas  {}", redundancy::summary(&status)))?;
     out.line(format_args!("layout    {}", or_dash(status.layout)))?;
     out.line(format_args!("purged    {}", reports::purged(&status)))?;
+    let metric = |name: &str| {
+        status.metrics.iter().find(|(known, _)| known == name).map_or(0, |(_, value)| *value)
+    };
+    if let count @ 1.. = metric("undroppable_keyspaces") {
+        out.line(format_args!(
+            "dropped   {} can be brought back, with {} on this node; see `shoal keyspace list --dropped`",
+            plural(count, "keyspace"),
+            indicatif::HumanBytes(metric("undroppable_bytes"))
+        ))?;
+    }
     for member in status
         .members
         .iter()

@@ -36,7 +36,7 @@ struct ListedScope {
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let Some(scope) = args.scope else {
-        return keyspace::run(keyspace::Command::List, connect, out).await;
+        return keyspace::run(keyspace::Command::List { dropped: false }, connect, out).await;
     };
     let keyspace = connect.open().await?.keyspace(scope.keyspace.as_str()).await?;
     let prefix = decode_part(&args.prefix.unwrap_or_default());

@@ -15,10 +15,10 @@ use shoal_protocol::access::is_formatting;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
-use tracing_subscriber::fmt::{FormatFields, fmt};
+use tracing_subscriber::fmt::{FormatFields, layer};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer};
+use tracing_subscriber::{EnvFilter, Layer, registry, reload};
 
 /// The format of log events.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -27,22 +27,27 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// Starts the log of this process.
+/// Starts the log of this process. `filter` holds until an operator sets another one.
 pub(crate) fn begin(filter: EnvFilter, format: LogFormat) {
+    let initial = filter.to_string();
+    let (filter, handle) = reload::Layer::new(filter);
+    shoal_server::on_log_filter(move |text| {
+        // No operator may end the audit log, least of all without a line about it.
+        let text = text.map_or_else(|| initial.clone(), |text| format!("{text},audit=info"));
+        match EnvFilter::try_new(&text) {
+            Ok(filter) => _ = handle.reload(filter),
+            Err(error) => tracing::warn!(%error, "ignored an invalid log filter"),
+        }
+    });
+
     // The library would report a failed write to standard error, too, and panic when that fails.
-    let log = fmt()
-        .with_env_filter(filter)
-        .with_writer(super::queued::queue_stderr())
-        .log_internal_errors(false);
-    let limit = LibraryLimit::new();
+    let lines = layer().with_writer(super::queued::queue_stderr()).log_internal_errors(false);
+    let log = registry().with(filter).with(LibraryLimit::new());
     match format {
-        LogFormat::Text => log
-            .fmt_fields(OneLine)
-            .with_ansi(std::io::stderr().is_terminal())
-            .finish()
-            .with(limit)
-            .init(),
-        LogFormat::Json => log.json().flatten_event(true).finish().with(limit).init(),
+        LogFormat::Text => {
+            log.with(lines.fmt_fields(OneLine).with_ansi(std::io::stderr().is_terminal())).init()
+        }
+        LogFormat::Json => log.with(lines.json().flatten_event(true)).init(),
     }
 }
 
@@ -73,7 +78,8 @@ impl LibraryLimit {
 impl<S: Subscriber> Layer<S> for LibraryLimit {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let place = event.metadata();
-        let is_ours = place.target().starts_with("shoal") || place.target() == "audit";
+        let is_ours =
+            place.target().starts_with("shoal") || matches!(place.target(), "audit" | "slow");
         is_ours || *place.level() >= Level::DEBUG || self.admits(place.name())
     }
 }
@@ -118,7 +124,7 @@ mod tests {
     fn a_library_cannot_flood_the_log() {
         let file = tempfile::tempfile().unwrap();
         let mut written = file.try_clone().unwrap();
-        let log = fmt().with_writer(Mutex::new(file)).finish().with(LibraryLimit::new());
+        let log = tracing_subscriber::fmt().with_writer(Mutex::new(file)).finish().with(LibraryLimit::new());
         with_default(log, || {
             for _ in 0..1_000 {
                 info!(target: "audit", "ours");
@@ -136,7 +142,7 @@ mod tests {
     fn an_event_is_one_line_even_with_control_characters() {
         let file = tempfile::tempfile().unwrap();
         let mut written = file.try_clone().unwrap();
-        let log = fmt().fmt_fields(OneLine).with_ansi(false).with_writer(Mutex::new(file)).finish();
+        let log = tracing_subscriber::fmt().fmt_fields(OneLine).with_ansi(false).with_writer(Mutex::new(file)).finish();
         let forged = "x\n2026-01-01T00:00:00Z  INFO audit: drop keyspace app by=\"operator\"\r\u{1b}[2K\u{85}\u{2028}\u{202e}";
         with_default(log, || {
             let _span = info_span!("request", id = %forged).entered();

@@ -11,7 +11,7 @@ use crate::address::{KeyspaceName, Place};
 use crate::cluster::LayoutChange;
 use crate::conditional::Proposal;
 use crate::healing::RateOverride;
-use crate::id::{CredentialId, NodeId, ReplicationClass};
+use crate::id::{CredentialId, KeyspaceId, NodeId, ReplicationClass};
 use crate::region::Area;
 use crate::watch::Watch;
 
@@ -148,7 +148,8 @@ pub enum KeyspaceRequest {
         /// The change.
         change: KeyspaceChange,
     },
-    /// Drop a keyspace by name. Response: `Keyspace`, with its last settings.
+    /// Drop a keyspace by name. It can be brought back for at least a day. Response: `Keyspace`,
+    /// with its last settings.
     Drop {
         /// Its name.
         name: KeyspaceName,
@@ -160,6 +161,43 @@ pub enum KeyspaceRequest {
         /// What to do.
         request: crate::index::IndexRequest,
     },
+    /// Drop for good the keyspace with this name, and those that had it. Response: `Keyspace`.
+    DropNow {
+        /// The name.
+        name: KeyspaceName,
+        /// The only one of them to drop.
+        id: Option<KeyspaceId>,
+    },
+    /// Bring a dropped keyspace back. Response: `Keyspace`.
+    Undrop {
+        /// The name that it had.
+        name: KeyspaceName,
+        /// Which of the keyspaces that had the name; `None` for the one that was dropped last.
+        id: Option<KeyspaceId>,
+        /// The name that it gets; `None` for its own.
+        new_name: Option<KeyspaceName>,
+    },
+    /// List the keyspaces that can be brought back. Response: `DroppedKeyspaces`.
+    ListDropped,
+    /// Write a line to the audit log, before the many ordinary writes of a clear or a restore.
+    /// Response: `Keyspace`.
+    Announce {
+        /// The keyspace.
+        name: KeyspaceName,
+        /// The collection, or the root of a subtree; `None` for the whole keyspace.
+        collection: Option<bytes::Bytes>,
+        /// What the client is about to do.
+        action: BulkAction,
+    },
+}
+
+/// A change of many keys, which a client makes by ordinary writes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BulkAction {
+    /// All keys are deleted, or those in a range.
+    Clear,
+    /// The records of the backup with this id are written.
+    Restore(String),
 }
 
 /// A request about the nodes and the distribution of data.
@@ -217,6 +255,11 @@ pub enum ClusterRequest {
         /// What to do.
         command: crate::backup::PauseCommand,
     },
+    /// Return the costliest requests of all nodes, as far as nodes respond before the deadline.
+    /// Response: `Costs`.
+    Costs,
+    /// Return the log filter of every node, after a change of it. Response: `LogFilters`.
+    LogFilters(Option<crate::diagnostics::LogChange>),
 }
 
 /// A request about credentials.

@@ -52,6 +52,7 @@ mod sweeps;
 pub mod teams;
 pub mod trace;
 mod transactions;
+mod undrops;
 mod watcher;
 mod workload;
 pub mod world;

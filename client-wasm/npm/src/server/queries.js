@@ -86,12 +86,11 @@ export class Queries extends Groups {
       at: atOf([keyspace, collection, key].filter(Boolean)),
       ...Operation.delete().document,
     });
+    const source = this.#scanning(address, { ...options, keys: true });
+    if (!dryRun) await this.#announceClear(atOf(address), options);
+
     let count = 0;
-    for await (const { rows, complete } of pagesOf(
-      this.#scanning(address, { ...options, keys: true }),
-      {},
-      CLEAR_KEYS_MAX,
-    )) {
+    for await (const { rows, complete } of pagesOf(source, {}, CLEAR_KEYS_MAX)) {
       if (!complete) throw tooLarge();
       count += rows.length;
       if (!dryRun) await this.#deleteAll(rows.map(itemOf), options);
@@ -194,6 +193,20 @@ export class Queries extends Groups {
 
   async dropKeyspace(name, options) {
     await this.#changeKeyspace('DELETE', name, undefined, only(options));
+  }
+
+  /** Lets a node write the clear to its audit log. */
+  async #announceClear(at, options) {
+    const [keyspace, collection] = at.split('/');
+    await this.#request(
+      {
+        method: 'POST',
+        path: pathOf('keyspaces', keyspace, 'clears'),
+        body: stringify({ collection }),
+        read: (body) => having(body, 'layout'),
+      },
+      options,
+    );
   }
 
   async #changeKeyspace(method, name, body, options) {

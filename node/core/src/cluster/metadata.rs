@@ -48,6 +48,7 @@ mod register;
 #[cfg(test)]
 mod simulation;
 mod stability;
+mod standing;
 mod state;
 
 use std::collections::BTreeMap;
@@ -346,7 +347,7 @@ impl ClusterMetadata {
         self.copies.founded.as_ref().map(|proposal| &proposal.keys)
     }
 
-    /// Returns the established keyspaces, by id.
+    /// Returns the established keyspaces, by id, also the hidden ones.
     #[must_use]
     pub const fn keyspaces(&self) -> &BTreeMap<KeyspaceId, KeyspaceInfo> {
         &self.copies.keyspaces
@@ -355,6 +356,18 @@ impl ClusterMetadata {
     #[must_use]
     pub fn keyspace_by_id(&self, id: KeyspaceId) -> Option<&KeyspaceInfo> {
         self.copies.keyspaces.get(&id)
+    }
+
+    /// Returns the keyspaces that were dropped, and can be brought back.
+    #[must_use]
+    pub const fn hidden_keyspaces(&self) -> &std::collections::BTreeSet<KeyspaceId> {
+        &self.copies.hidden
+    }
+
+    /// Returns a keyspace that clients may use.
+    #[must_use]
+    pub fn visible_keyspace(&self, id: KeyspaceId) -> Option<&KeyspaceInfo> {
+        self.keyspace_by_id(id).filter(|_| !self.copies.hidden.contains(&id))
     }
 
     #[must_use]

@@ -53,6 +53,9 @@ pub(crate) struct KeyspaceQuotas {
     pub(crate) name: KeyspaceName,
     pub(crate) class: ReplicationClass,
     pub(crate) is_lww: bool,
+    /// Whether the keyspace is dropped. Its quotas are still measured, so that they hold from the
+    /// moment of an undrop.
+    pub(crate) is_hidden: bool,
     pub(crate) limits: BTreeMap<QuotaTarget, u64>,
 }
 
@@ -205,7 +208,8 @@ impl Quotas {
                 deleted_bytes,
             }
         };
-        let mut all: Vec<_> = self.each().map(info).collect();
+        let visible = self.each().filter(|(keyspace, ..)| !self.limits[keyspace].is_hidden);
+        let mut all: Vec<_> = visible.map(info).collect();
         all.sort_by(|a, b| a.scope.cmp(&b.scope));
         all
     }

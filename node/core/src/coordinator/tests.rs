@@ -152,6 +152,7 @@ impl Scene {
             partial: const { &BTreeSet::new() },
             keyspaces: &self.keyspaces,
             dropped: &self.dropped,
+            hidden: const { &BTreeSet::new() },
             indexes: &self.indexes,
             quotas: &self.quotas,
             context_keys: &self.keys,

@@ -135,6 +135,7 @@ impl ClusterState {
             partial: &self.metadata.state().losses().partial,
             keyspaces: self.metadata.keyspaces(),
             dropped: self.metadata.state().dropped(),
+            hidden: self.metadata.hidden_keyspaces(),
             indexes: self.metadata.all_indexes(),
             quotas: &self.quotas,
             context_keys: &keys.contexts,

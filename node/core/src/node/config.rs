@@ -76,6 +76,8 @@ pub struct NodeLimits {
     pub tombstone_gc: GcConfig,
     /// Uncompressed size of a collection from which the status warns of it.
     pub collection_warning_bytes: usize,
+    /// Time from which a request gets into the slow log.
+    pub slow_request_ms: usize,
 }
 
 impl NodeConfig {
@@ -113,6 +115,8 @@ impl Default for NodeLimits {
             tombstone_gc: GcConfig::default(),
             // The size at which a rows file splits, which a single partition cannot do.
             collection_warning_bytes: 32 << 30,
+            // Guess: far more than a healthy request takes within a region.
+            slow_request_ms: 250,
         }
     }
 }

@@ -57,6 +57,8 @@ pub enum Effect {
     /// End the connections of all clients. A client dates its writes by the time that it got when
     /// it connected, and this node's time has jumped since.
     TimeJumped,
+    /// Log by this filter from now on; with `None`, by that of the start.
+    SetLogFilter(Option<String>),
     /// End this node at once, because its files must not be used any more.
     End(Ending),
     /// Fetch the keys of an issuer. The outcome comes back as `Input::IssuerKeys`.

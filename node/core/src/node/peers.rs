@@ -262,6 +262,8 @@ impl Node {
                 return self.on_refill_request(cx, peer, *read, store);
             }
             NodeRequest::Report => self.repair_report(now.instant),
+            NodeRequest::Costs(region) => self.costs_report(now.instant, &region),
+            NodeRequest::LogFilter(change) => self.log_report(change, out),
             NodeRequest::Indexes(keyspace) => self.indexes_report(keyspace),
             NodeRequest::Usage(request) => {
                 return self.serve_usage(now.instant, Some(peer), &request, out);

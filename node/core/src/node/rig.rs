@@ -120,6 +120,7 @@ impl Rig {
                 | Effect::Gossip { .. }
                 | Effect::Learn { .. }
                 | Effect::TimeJumped
+                | Effect::SetLogFilter(_)
                 | Effect::End(_)
                 | Effect::FetchIssuerKeys(_)
                 | Effect::Traced(_)
@@ -203,7 +204,7 @@ impl Rig {
     }
 }
 
-pub(super) fn spec() -> KeyspaceSpec {
+pub(crate) fn spec() -> KeyspaceSpec {
     KeyspaceSpec {
         class: CLASS,
         ..KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings))

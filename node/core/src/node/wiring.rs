@@ -10,6 +10,7 @@
 //! Plain reads and writes do not pass here.
 
 mod decommission;
+mod diagnostics;
 pub(super) mod directory_check;
 pub(super) mod gc;
 mod hinted_handoff;

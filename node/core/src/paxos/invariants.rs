@@ -77,6 +77,7 @@ pub(super) mod tests {
             partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
             dropped: &Default::default(),
+            hidden: &Default::default(),
             indexes: const { &BTreeMap::new() },
             quotas: &Default::default(),
             context_keys: &ContextKeys(Vec::new()),

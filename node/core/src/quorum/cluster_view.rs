@@ -77,6 +77,8 @@ pub struct ClusterView<'a> {
     /// All keyspaces of the cluster.
     pub keyspaces: &'a BTreeMap<KeyspaceId, KeyspaceInfo>,
     pub dropped: &'a DroppedKeyspaces,
+    /// Those of `keyspaces` that were dropped, and can be brought back. Clients cannot use them.
+    pub hidden: &'a BTreeSet<KeyspaceId>,
     /// The indexes of each keyspace that has any.
     pub indexes: &'a BTreeMap<KeyspaceId, Vec<Index>>,
     pub quotas: &'a Quotas,
@@ -105,8 +107,8 @@ impl ClusterView<'_> {
         })
     }
 
-    /// Returns whether a keyspace was dropped. One that is only missing from `keyspaces` may be
-    /// new.
+    /// Returns whether a keyspace was dropped for good. One that is only missing from `keyspaces`
+    /// may be new.
     pub(crate) fn is_dropped(&self, id: KeyspaceId) -> bool {
         self.dropped.contains(&id)
     }

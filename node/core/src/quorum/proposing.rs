@@ -66,8 +66,9 @@ impl Proposing {
     pub(crate) fn new(cluster: ClusterView<'_>, proposal: Proposal) -> Result<Self, RequestError> {
         let id = proposal.place.keyspace;
         let info = cluster.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })?;
+        // Transactions are still settled in a hidden keyspace, so that it can be brought back whole.
         if !validate::is_settling_step(&proposal) {
-            validate::residency(info, cluster.region)?;
+            validate::keyspace(cluster, id)?;
         }
         if !info.spec.kind.has_versions() {
             let reason = format!(

@@ -109,6 +109,9 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         | ClientResponse::Indexes(_)
         | ClientResponse::Group(_)
         | ClientResponse::Quotas(_)
+        | ClientResponse::DroppedKeyspaces(_)
+        | ClientResponse::Costs(_)
+        | ClientResponse::LogFilters(_)
         | ClientResponse::Decided(_) => 0,
     }
 }

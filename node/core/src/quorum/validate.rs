@@ -28,7 +28,8 @@ pub(crate) fn keyspace<'a>(
     cluster: ClusterView<'a>,
     id: KeyspaceId,
 ) -> Result<&'a KeyspaceInfo, RequestError> {
-    let info = cluster.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })?;
+    let info = cluster.keyspaces.get(&id).filter(|_| !cluster.hidden.contains(&id));
+    let info = info.ok_or(RequestError::KeyspaceGone { id })?;
     residency(info, cluster.region)?;
     Ok(info)
 }

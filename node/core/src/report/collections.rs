@@ -21,7 +21,7 @@ impl<T: Copy> ReportView<'_, T> {
         largest.sort_by_key(|one| Reverse(one.bytes));
         let named = largest
             .into_iter()
-            .filter_map(|one| Some((&self.view.metadata.keyspace_by_id(one.keyspace)?.name, one)));
+            .filter_map(|one| Some((&self.view.metadata.visible_keyspace(one.keyspace)?.name, one)));
         named.take(LARGEST_COUNT)
     }
 
@@ -54,7 +54,7 @@ impl<T: Copy> ReportView<'_, T> {
         audience: Audience,
     ) -> impl Iterator<Item = String> {
         self.coordinator.busiest(now).into_iter().filter_map(move |busy| {
-            let info = self.view.metadata.keyspace_by_id(busy.spot.keyspace)?;
+            let info = self.view.metadata.visible_keyspace(busy.spot.keyspace)?;
             let HotCollection { keyspace, collection, key, .. } = busy.spot.clone();
             let place = Place { keyspace, collection, key: key.clone().unwrap_or_default() };
             let nodes = self.view.rings?.target().preference(place.partition(info.spec.class));

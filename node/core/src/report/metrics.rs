@@ -44,7 +44,7 @@ impl<T: Copy> ReportView<'_, T> {
     /// Returns this node's metrics.
     pub(crate) fn metrics(&self, now: Instant, tenants: Vec<CredentialUsage>) -> NodeMetrics {
         let name = |keyspace: KeyspaceId| {
-            self.view.metadata.keyspace_by_id(keyspace).map(|info| info.name.clone())
+            self.view.metadata.visible_keyspace(keyspace).map(|info| info.name.clone())
         };
         let hottest = self
             .coordinator
@@ -147,7 +147,11 @@ impl<T: Copy> ReportView<'_, T> {
             ("requests_in_flight".into(), self.coordinator.in_flight() as u64),
             ("client_held_bytes".into(), self.budget.held() as u64),
             ("replica_requests_waiting".into(), self.store.waiting_count as u64),
-            ("keyspaces".into(), self.view.metadata.keyspaces().len() as u64),
+            (
+                "keyspaces".into(),
+                (self.view.metadata.keyspaces().len() - self.view.metadata.hidden_keyspaces().len())
+                    as u64,
+            ),
             (
                 "last_backup_timestamp_seconds".into(),
                 self.view.metadata.state().last_backup().0 / 1_000,
@@ -216,7 +220,10 @@ impl<T: Copy> ReportView<'_, T> {
         ]
     }
 
-    fn row_metrics(&self) -> [(&'static str, u64); 11] {
+    fn row_metrics(&self) -> [(&'static str, u64); 13] {
+        let hidden = self.view.metadata.hidden_keyspaces();
+        let hidden_counts = hidden.iter().filter_map(|id| self.store.keyspaces.get(id));
+
         let mut kept = RowCounts::default();
         let mut dropped = RowCounts::default();
         for (keyspace, counts) in &self.store.keyspaces {
@@ -232,6 +239,8 @@ impl<T: Copy> ReportView<'_, T> {
             ("tombstones", kept.tombstones),
             ("expired_rows", kept.expired),
             ("dropped_rows", dropped.rows()),
+            ("undroppable_keyspaces", hidden.len() as u64),
+            ("undroppable_bytes", hidden_counts.map(|counts| counts.bytes).sum()),
             ("rows_bytes", kept.bytes + dropped.bytes),
             ("rows_files", self.store.files_count),
             ("rows_files_bytes", self.store.files_bytes),

@@ -63,7 +63,7 @@ impl<T: Copy> ReportView<'_, T> {
                     Audience::Readers => format!("the keyspace `{}`", info.name),
                 };
                 warnings.push(format!(
-                    "{subject} has no replicas, because region `{region}` was removed: its requests fail; drop it, create it \
+                    "{subject} has no replicas, because region `{region}` was removed: its requests fail; drop it with `--now`, create it \
                      in another region, and restore it from a backup (docs/runbooks/lost-region.md#it-will-not-return)"
                 ));
             }

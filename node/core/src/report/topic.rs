@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, MemberView, Status};
+use shoal_protocol::diagnostics::{CostReport, LogChange, LogView};
 use shoal_protocol::healing::RepairView;
 use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
 use shoal_protocol::index::{Index, IndexInfo, IndexNode};
@@ -16,6 +17,7 @@ use shoal_protocol::repair::{RepairRequest, RepairResponse};
 use shoal_protocol::sorted::SortedMap;
 
 use super::OperatorView;
+use super::costs::costliest;
 
 /// The data that a client asks for.
 #[derive(Clone, Debug)]
@@ -32,6 +34,9 @@ pub(crate) enum Topic {
     Key(Place, Partition),
     /// The progress of these indexes.
     Indexes(KeyspaceId, Vec<Index>),
+    /// The costliest requests, for a node in this region.
+    Costs(String),
+    LogFilters(Option<LogChange>),
 }
 
 /// The request to one node.
@@ -43,6 +48,8 @@ pub(crate) enum NodeQuery {
     Regions(Option<RegionSync>),
     Object(ReplicaRequest),
     Indexes(KeyspaceId),
+    Costs(String),
+    LogFilter(Option<LogChange>),
 }
 
 impl Topic {
@@ -52,6 +59,8 @@ impl Topic {
             Self::Repair => NodeQuery::Repair,
             Self::Regions(sync) => NodeQuery::Regions(sync.clone()),
             Self::Sizes => NodeQuery::Sizes,
+            Self::Costs(region) => NodeQuery::Costs(region.clone()),
+            Self::LogFilters(change) => NodeQuery::LogFilter(change.clone()),
             Self::Indexes(keyspace, _) => NodeQuery::Indexes(*keyspace),
             Self::Key(place, _) => NodeQuery::Object(respondent.request(place)),
         }
@@ -66,6 +75,8 @@ impl From<NodeQuery> for PeerRequest {
             NodeQuery::Regions(sync) => Self::Node(NodeRequest::Regions(sync)),
             NodeQuery::Sizes => Self::Repair(RepairRequest::Sizes { flushes: true }),
             NodeQuery::Indexes(keyspace) => Self::Node(NodeRequest::Indexes(keyspace)),
+            NodeQuery::Costs(region) => Self::Node(NodeRequest::Costs(region)),
+            NodeQuery::LogFilter(change) => Self::Node(NodeRequest::LogFilter(change)),
             NodeQuery::Object(request) => Self::Replica(request),
         }
     }
@@ -109,6 +120,8 @@ impl OperatorView<'_> {
             Topic::Members
             | Topic::Repair
             | Topic::Sizes
+            | Topic::Costs(_)
+            | Topic::LogFilters(_)
             | Topic::Regions(_)
             | Topic::Indexes(..) => self.known_nodes().into_keys().map(Respondent::of).collect(),
             Topic::Key(_, partition) => self.respondents_about(*partition),
@@ -133,6 +146,18 @@ impl OperatorView<'_> {
             .into_iter()
             .map(|(node, name)| IndexNode { name, progress: progress(node) });
         IndexInfo { index: index.clone(), nodes: nodes.collect() }
+    }
+
+    fn cost_report(&self, responses: &Responses) -> CostReport {
+        let mut costs = Vec::new();
+        let mut silent_nodes = Vec::new();
+        for (node, name) in self.known_nodes() {
+            match responses.get(&Respondent::of(node)) {
+                Some(PeerResponse::Costs(own)) => costs.extend_from_slice(own),
+                Some(_) | None => silent_nodes.push(name),
+            }
+        }
+        CostReport { shapes: costliest(costs.into_iter()), silent_nodes }
     }
 
     /// Combines the responses of nodes into the response to the client.
@@ -178,11 +203,25 @@ impl OperatorView<'_> {
                     })
                     .collect(),
             ),
+            Topic::Costs(_) => ClientResponse::Costs(self.cost_report(responses)),
+            Topic::LogFilters(_) => {
+                let view = |(node, name)| log_view(node, name, responses);
+                ClientResponse::LogFilters(nodes.map(view).collect())
+            }
             Topic::Sizes => ClientResponse::Layouts(self.layouts(Some(&largest(responses)))),
             Topic::Key(_, partition) => {
                 ClientResponse::Explained(self.explanation(*partition, responses))
             }
         }
+    }
+}
+
+fn log_view(node: NodeId, name: String, responses: &Responses) -> LogView {
+    match responses.get(&Respondent::of(node)) {
+        Some(PeerResponse::LogFilter(filter)) => {
+            LogView { node, name, has_responded: true, filter: filter.clone() }
+        }
+        Some(_) | None => LogView { node, name, has_responded: false, filter: None },
     }
 }
 

@@ -41,7 +41,10 @@ pub(crate) struct GroupCall {
 
 /// Returns the read of a key of `access`.
 fn row_read(cluster: ClusterView<'_>, key: String) -> Result<Proposal, RequestError> {
-    let found = cluster.keyspaces.values().find(|info| info.name.as_str() == ACCESS_KEYSPACE);
+    let found = cluster
+        .keyspaces
+        .values()
+        .find(|info| info.name.as_str() == ACCESS_KEYSPACE && !cluster.hidden.contains(&info.id));
     let Some(info) =
         found.filter(|info| info.spec.kind.has_votes() && info.spec.layout == KeyspaceLayout::Key)
     else {

@@ -249,6 +249,8 @@ limits! {
     /// Size of a collection from which `shoal status` warns of it. By default a quarter of the
     /// disk, at most 32 GiB.
     collection_warning_bytes: node.collection_warning_bytes, "BYTES", usize::MAX;
+    /// Time from which a request gets into the slow log.
+    slow_request_ms: node.slow_request_ms, "MS", DAY_MS;
     /// Size beyond which a rows file is split between its partitions.
     rows_file_bytes_max: disk.rows_file_bytes_max, "BYTES", usize::MAX;
     /// Largest size of a value, set element or field name.

@@ -4,6 +4,7 @@
 //! since 1970 (`_at`), sizes in bytes.
 
 mod caller;
+mod costs;
 mod explain;
 mod gc;
 mod gone;
@@ -19,6 +20,7 @@ mod value;
 mod versioning;
 
 pub use caller::caller;
+pub use costs::costs;
 pub use explain::{ExplainedKey, role};
 pub use gc::{date, purged};
 pub use gone::{Gone, Range};

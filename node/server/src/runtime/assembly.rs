@@ -124,7 +124,7 @@ pub(super) fn assemble(
     }
     let span_ids = ChaCha8Rng::from_seed(seed(&mut entropy));
     let telemetry = Telemetry {
-        meter: Meter::new(resources.request_times.clone()),
+        meter: Meter::new(resources.request_times.clone(), config.limits.node.slow_request_ms),
         audit,
         tracer: Tracer::start(&config.traces, facts.node, &config.name, clock.now(), span_ids),
         traffic,

@@ -563,7 +563,7 @@ impl EventLoop {
         let key = (connection, request);
         let error_code = result.as_ref().err().map(RequestError::code);
         self.telemetry.tracer.on_response(key, error_code, now);
-        self.telemetry.meter.on_response(key, &result, now);
+        self.telemetry.meter.on_response(key, &result, now, |cost| self.node.note_cost(now, cost));
         self.count_refusals(key, &result, now);
         self.telemetry.audit.on_response(key, &result, now);
 
@@ -644,6 +644,7 @@ impl EventLoop {
                     self.io.send(client, Command::Goodbye(error));
                 }
             }
+            Effect::SetLogFilter(filter) => crate::telemetry::log_filter::apply(filter.as_deref()),
             Effect::End(ending) => self.end = Some(LoopEnd::Ended(ending)),
             Effect::FetchIssuerKeys(fetch) => self.fetch_issuer_keys(fetch),
             Effect::Traced(traced) => {

@@ -1,9 +1,9 @@
 //! The audit log: lines with the target `audit` for administrative changes and refused requests.
 //!
 //! Shape: each change of keyspaces, layout or credentials gets a line with its outcome, and so does
-//! each request that was refused for lack of rights. A principal's refusals and failed changes
-//! beyond `LINES_PER_S` are only counted, and its next such line contains their number. So an
-//! attacker cannot fill the disk.
+//! each request that was refused for lack of rights. Clients announce their clears and restores. A
+//! principal's refusals, failed changes and announcements beyond `LINES_PER_S` are only counted, and
+//! its next such line contains their number. So an attacker cannot fill the disk.
 //! Invariant: the lines contain neither tokens nor data.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,11 +17,12 @@ use prometheus_client::registry::Registry;
 use shoal_core::admission::LeakyBuckets;
 use shoal_core::node::{ConnectionId, Principal};
 use shoal_protocol::access::Rights;
+use shoal_protocol::address::encode_part;
 use shoal_protocol::client::{
-    AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest,
+    AccessRequest, BulkAction, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest,
 };
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{RequestId, Tenant};
+use shoal_protocol::id::{KeyspaceId, RequestId, Tenant};
 use shoal_protocol::index::IndexRequest;
 use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::time::Instant;
@@ -52,6 +53,8 @@ struct AuditedRequest {
     by: Arc<Principal>,
     /// Description of the change, if the request changes the cluster.
     change: Option<String>,
+    /// Whether any client may make this change as often as it likes, so that its lines are limited.
+    is_unlimited: bool,
     /// The request's id over HTTP (`X-Request-Id`).
     name: Option<Arc<str>>,
 }
@@ -91,7 +94,12 @@ impl Audit {
         let may_be_logged = by.check_rights(request).is_ok() && by.rights.user().is_none();
         let change = if may_be_logged { change(request) } else { None };
         if change.is_some() || self.auth == Auth::On {
-            self.in_flight.insert(of, AuditedRequest { by: Arc::clone(by), change, name: None });
+            let is_unlimited =
+                matches!(request, ClientRequest::Keyspace(KeyspaceRequest::Announce { .. }));
+            self.in_flight.insert(
+                of,
+                AuditedRequest { by: Arc::clone(by), change, is_unlimited, name: None },
+            );
         }
     }
 
@@ -116,7 +124,8 @@ impl Audit {
         result: &Result<ClientResponse, RequestError>,
         now: Instant,
     ) {
-        let Some(AuditedRequest { by: principal, change, name }) = self.in_flight.remove(&of)
+        let Some(AuditedRequest { by: principal, change, is_unlimited, name }) =
+            self.in_flight.remove(&of)
         else {
             return;
         };
@@ -129,6 +138,12 @@ impl Audit {
         let (by, credential, address) = fields(&principal);
         match (refusal(result), result, change) {
             (Some(error), _, _) => self.refused(now, &principal, request, error),
+            (None, Ok(_), Some(change)) if is_unlimited => {
+                if let Some(others) = self.take_line(now, by) {
+                    let others = Some(others).filter(|count| *count > 0);
+                    info!(target: "audit", by, credential, address, request, others, "{change}");
+                }
+            }
             (None, Ok(_), Some(change)) => {
                 info!(target: "audit", by, credential, address, request, "{change}")
             }
@@ -152,10 +167,11 @@ impl Audit {
 
     /// Ends the requests of a client that has disconnected. Their changes are logged nevertheless.
     pub(crate) fn gone(&mut self, connections: &BTreeSet<ConnectionId>) {
-        for (_, AuditedRequest { by, change, name }) in
+        for (_, AuditedRequest { by, change, is_unlimited, name }) in
             self.in_flight.extract(|(of, _), _| connections.contains(of))
         {
-            if let Some(change) = change {
+            // A client that announces something does it only after the response.
+            if let Some(change) = change.filter(|_| !is_unlimited) {
                 let (by, credential, address) = fields(&by);
                 let request = name.as_deref();
                 info!(
@@ -267,7 +283,28 @@ fn change(request: &ClientRequest) -> Option<String> {
             KeyspaceRequest::Create { name, .. } => Some(format!("create keyspace {name}")),
             KeyspaceRequest::Set { name, .. } => Some(format!("change keyspace {name}")),
             KeyspaceRequest::Drop { name } => Some(format!("drop keyspace {name}")),
-            KeyspaceRequest::Show { .. } | KeyspaceRequest::List => None,
+            KeyspaceRequest::DropNow { name, id } => {
+                Some(format!("drop keyspace {name}{} for good", with_id(*id)))
+            }
+            KeyspaceRequest::Undrop { name, id, new_name } => Some(format!(
+                "undrop keyspace {name}{} as {}",
+                with_id(*id),
+                new_name.as_ref().unwrap_or(name)
+            )),
+            KeyspaceRequest::Announce { name, collection, action } => {
+                let collection =
+                    collection.as_deref().map(|name| format!("/{:.512}", encode_part(name)));
+                let place = format!("{name}{}", collection.unwrap_or_default());
+                Some(match action {
+                    BulkAction::Clear => format!("clear {place}"),
+                    BulkAction::Restore(backup) => {
+                        format!("restore {place} from backup {backup:.64}")
+                    }
+                })
+            }
+            KeyspaceRequest::Show { .. } | KeyspaceRequest::List | KeyspaceRequest::ListDropped => {
+                None
+            }
             KeyspaceRequest::Indexes { name: keyspace, request } => {
                 // The name has not been checked yet.
                 let shown = |name: &str| name.escape_default().take(64).collect::<String>();
@@ -318,6 +355,11 @@ fn change(request: &ClientRequest) -> Option<String> {
         ClientRequest::Cluster(ClusterRequest::PauseTransactions { command, .. }) => {
             Some(format!("{command:?} transactions").to_lowercase())
         }
+        ClientRequest::Cluster(ClusterRequest::LogFilters(Some(change))) => {
+            let filter = change.filter.as_deref().unwrap_or("that of the start");
+            let node = change.node.as_deref().unwrap_or("all nodes");
+            Some(format!("set log filter to {filter:.512} at {node:.64}"))
+        }
         ClientRequest::Cluster(ClusterRequest::RecordBackup(_)) => Some("record backup".to_owned()),
         ClientRequest::Cluster(ClusterRequest::Quotas(QuotaRequest::Set { scope, bytes })) => {
             Some(match bytes {
@@ -331,6 +373,10 @@ fn change(request: &ClientRequest) -> Option<String> {
         | ClientRequest::Transaction(_)
         | ClientRequest::Turn(_) => None,
     }
+}
+
+fn with_id(id: Option<KeyspaceId>) -> String {
+    id.map(|id| format!(" ({id})")).unwrap_or_default()
 }
 
 /// Most principals whose omitted lines are counted.

@@ -1,4 +1,4 @@
-//! Measures the duration and outcome of client requests for `/metrics`.
+//! Measures the duration and outcome of client requests for `/metrics` and the slow log.
 //!
 //! Shape: the event loop reports the begin and the response of each request. The results are shared
 //! with the code that exports them.
@@ -8,11 +8,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
-use shoal_core::node::ConnectionId;
+use shoal_core::node::{ConnectionId, MeasuredRequest, Principal, RequestSubject};
 use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest, DataRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::RequestId;
@@ -55,6 +56,7 @@ pub(crate) struct Meter {
     /// hashes both names.
     used: BTreeMap<(&'static str, &'static str), Histogram>,
     in_flight: Table<(ConnectionId, RequestId), Request>,
+    slow_from: Duration,
 }
 
 #[derive(Debug)]
@@ -63,6 +65,8 @@ struct Request {
     began: Instant,
     /// The request's id over HTTP.
     id: Option<Arc<str>>,
+    subject: Option<RequestSubject>,
+    by: Arc<Principal>,
 }
 
 impl Meter {
@@ -71,29 +75,42 @@ impl Meter {
         self.in_flight.len()
     }
 
-    pub(crate) fn new(times: RequestTimes) -> Self {
-        Self { times, used: BTreeMap::new(), in_flight: Table::default() }
+    pub(crate) fn new(times: RequestTimes, slow_request_ms: usize) -> Self {
+        let slow_from = Duration::from_millis(slow_request_ms as u64);
+        Self { times, used: BTreeMap::new(), in_flight: Table::default(), slow_from }
     }
 
-    /// Notes that a request has arrived; `id` is its id over HTTP.
+    /// Notes that a request has arrived.
     pub(crate) fn began(
         &mut self,
         of: (ConnectionId, RequestId),
         request: &ClientRequest,
-        id: Option<Arc<str>>,
+        by: &Arc<Principal>,
         now: Instant,
     ) {
-        self.in_flight.insert(of, Request { operation: operation(request), began: now, id });
+        let operation = operation(request);
+        let subject = RequestSubject::of(request);
+        self.in_flight
+            .insert(of, Request { operation, began: now, id: None, subject, by: Arc::clone(by) });
     }
 
-    /// Measures a request that was served.
+    /// Notes the id that a request has over HTTP.
+    pub(crate) fn name(&mut self, of: (ConnectionId, RequestId), id: Arc<str>) {
+        if let Some(request) = self.in_flight.get_mut(&of) {
+            request.id = Some(id);
+        }
+    }
+
+    /// Measures a request that was served. If it belongs into the totals of the slow log, it is
+    /// passed to `note_cost`.
     pub(crate) fn on_response(
         &mut self,
         of: (ConnectionId, RequestId),
         result: &Result<ClientResponse, RequestError>,
         now: Instant,
+        note_cost: impl FnOnce(&MeasuredRequest<'_>),
     ) {
-        if let Some(Request { operation, began, id }) = self.in_flight.remove(&of) {
+        if let Some(Request { operation, began, id, subject, by }) = self.in_flight.remove(&of) {
             let outcome = result.as_ref().map_or_else(RequestError::code, |_| "ok");
             let took = now.since(began);
             let times = self
@@ -101,6 +118,20 @@ impl Meter {
                 .entry((operation, outcome))
                 .or_insert_with(|| self.times.of(operation, outcome));
             times.observe(took.as_secs_f64());
+
+            if let Some(subject) = &subject {
+                let measured = MeasuredRequest {
+                    subject,
+                    result,
+                    took,
+                    slow_from: self.slow_from,
+                    by: &by.name,
+                };
+                if measured.counts() {
+                    note_cost(&measured);
+                }
+            }
+
             let connection = of.0.0;
             let request = of.1.0;
             let took_us = took.as_micros() as u64;
@@ -158,8 +189,6 @@ pub(crate) fn operation(request: &ClientRequest) -> &'static str {
 mod tests {
     use shoal_protocol::error::Resource;
 
-    use std::time::Duration;
-
     use shoal_protocol::client::KeyspaceRequest;
 
     use super::*;
@@ -167,19 +196,20 @@ mod tests {
     #[test]
     fn requests_are_counted_by_operation_and_outcome_once_they_complete() {
         let times = RequestTimes::new();
-        let mut meter = Meter::new(times.clone());
+        let mut meter = Meter::new(times.clone(), 100);
+        let by = Arc::new(Principal::operator());
         let responded = (ConnectionId(1), RequestId(1));
         let failed = (ConnectionId(1), RequestId(2));
         let left = (ConnectionId(2), RequestId(1));
         for of in [responded, failed, left] {
-            meter.began(of, &ClientRequest::Keyspace(KeyspaceRequest::List), None, Instant(0));
+            meter.began(of, &ClientRequest::Keyspace(KeyspaceRequest::List), &by, Instant(0));
         }
         let now = Instant(0) + Duration::from_millis(3);
-        meter.on_response(responded, &Ok(ClientResponse::Keyspaces(Vec::new())), now);
+        meter.on_response(responded, &Ok(ClientResponse::Keyspaces(Vec::new())), now, |_| ());
         let overloaded = RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms: 1 };
-        meter.on_response(failed, &Err(overloaded.clone()), now);
+        meter.on_response(failed, &Err(overloaded.clone()), now, |_| ());
         meter.gone(&[left.0].into());
-        meter.on_response(left, &Err(overloaded.clone()), now);
+        meter.on_response(left, &Err(overloaded.clone()), now, |_| ());
         times.refused(&overloaded);
 
         let mut registry = Registry::default();

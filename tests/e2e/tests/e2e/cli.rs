@@ -15,6 +15,7 @@ mod cluster;
 mod connect_info;
 mod consistent;
 mod data;
+mod day_two;
 mod dev;
 mod disk;
 mod documents;

@@ -81,8 +81,12 @@ impl Sim {
         let day = Duration::from_millis(self.scenario.tombstone_gc.day_ms as u64);
         let until = self.world.now + day * WORK_DAYS as u32;
         let mut leavers = self.scenario.leavers.clone();
+        let mut undropped = None;
         while self.world.now < until {
             users.step(self);
+            if self.world.dice.percent(30) {
+                self.step_undropped(&mut undropped, day);
+            }
             if self.wrong_clocks.is_none() && self.world.dice.percent(1) {
                 self.start_with_wrong_clocks(true, |sim| users.step(sim));
             }
@@ -100,6 +104,7 @@ impl Sim {
         self.calm();
         if self.see_leavers_off() && self.wait_until_serving() && self.await_horizon(0) {
             self.end_days(&mut users);
+            self.end_undropped(undropped);
             self.check_clocks();
         }
         self.report(&mut users);
@@ -227,7 +232,7 @@ impl Sim {
         (0..count).map(key).collect()
     }
 
-    fn report(&mut self, users: &mut Users) {
+    pub(super) fn report(&mut self, users: &mut Users) {
         for fault in users.findings.drain(..) {
             self.world.find("ledger", fault);
         }

@@ -165,7 +165,7 @@ impl Stage {
 
     pub fn drop_keyspace(&mut self, name: &str) {
         let name = KeyspaceName::new(name).expect("a name");
-        self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Drop { name }));
+        self.demand(&ClientRequest::Keyspace(KeyspaceRequest::DropNow { name, id: None }));
     }
 
     /// Writes the keys with these numbers through node 0.

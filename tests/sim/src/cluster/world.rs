@@ -461,7 +461,7 @@ impl World {
                 // Here every machine dials every other one, and requests are not traced.
                 Effect::Learn { .. } | Effect::Traced(_) | Effect::DropPeerCall { .. } => {}
                 // Simulated clients keep their own clocks.
-                Effect::TimeJumped | Effect::FetchIssuerKeys(_) => {}
+                Effect::TimeJumped | Effect::FetchIssuerKeys(_) | Effect::SetLogFilter(_) => {}
                 Effect::End(ending) => self.plan_ending(node, ending),
                 Effect::Store(effect) => self.store(node, effect),
             }

@@ -309,6 +309,7 @@ impl Model {
             partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
             dropped: &Default::default(),
+            hidden: &Default::default(),
             indexes: const { &BTreeMap::new() },
             quotas: &Default::default(),
             context_keys: &ContextKeys(Vec::new()),

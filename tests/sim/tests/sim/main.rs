@@ -36,5 +36,6 @@ mod stories;
 mod sweeps;
 mod traces;
 mod transactions;
+mod undrops;
 mod walks;
 mod watches;

@@ -11,6 +11,9 @@
 //! 2. *Establish* it, if no competitor is known. A creator that sees an established keyspace or an
 //!    older proposal withdraws its own. The oldest proposal waits until the others are gone.
 //!
+//! An undrop claims its name in the same way, with an empty proposal. Instead of establishing that,
+//! it withdraws it and shows the dropped keyspace again, in one change (`standing`).
+//!
 //! A drop or a new setting also waits a short time for the other reachable nodes, because the
 //! client's next request can go to any of them. A creation need not: a node that does not know a
 //! keyspace asks the others.
@@ -30,12 +33,13 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::region::Area;
-use shoal_protocol::time::{Hlc, Instant, Now};
+use shoal_protocol::time::{Day, Hlc, Instant, Now, WallTime};
 
 use super::areas::AreaClaim;
 use super::keyspaces::{KeyspaceRecord, Marker, day_of};
 use super::majority::MajorityWait;
 use super::peers::MetadataPeers;
+use super::standing::Standing;
 use super::state::MetadataState;
 
 /// A client's command about a keyspace.
@@ -51,10 +55,21 @@ pub enum KeyspaceCommand {
         name: KeyspaceName,
         change: KeyspaceChange,
     },
-    /// Drop the keyspace, and every unfinished creation of that name, also those of nodes that are
-    /// gone.
+    /// Hide the keyspace, and end every unfinished creation of that name, also those of nodes that
+    /// are gone.
     Drop {
         name: KeyspaceName,
+    },
+    /// Purge all keyspaces that have or had the name, or only the one with this id.
+    DropNow {
+        name: KeyspaceName,
+        id: Option<KeyspaceId>,
+    },
+    /// Show a hidden keyspace again: the one with this id, or the latest of that name.
+    Undrop {
+        name: KeyspaceName,
+        id: Option<KeyspaceId>,
+        new_name: KeyspaceName,
     },
 }
 
@@ -85,10 +100,31 @@ struct PendingChange {
 
 #[derive(Clone, Debug)]
 enum ChangeStage {
-    Propose(AreaClaim),
+    Propose(Purpose),
     Establish,
-    Set { change: KeyspaceChange, marker: Marker },
-    Drop,
+    Set {
+        change: KeyspaceChange,
+        marker: Marker,
+    },
+    Hide(Marker),
+    /// The keyspace is shown again. It had been dropped on this day.
+    Show(Marker, Day),
+    Purge,
+}
+
+/// What a proposal claims its name for.
+#[derive(Clone, Debug)]
+enum Purpose {
+    Creation(AreaClaim),
+    Undrop(Undrop),
+}
+
+#[derive(Clone, Debug)]
+struct Undrop {
+    id: KeyspaceId,
+    /// The drop to undo.
+    dropped: Standing,
+    marker: Marker,
 }
 
 impl PendingChange {
@@ -102,7 +138,10 @@ impl PendingChange {
                 ChangeStage::Set { change, marker } => {
                     record.is_some_and(|record| record.has(*change, *marker))
                 }
-                ChangeStage::Drop => false,
+                ChangeStage::Hide(marker) | ChangeStage::Show(marker, _) => record
+                    .and_then(|record| record.standing.as_ref())
+                    .is_some_and(|standing| standing.marker >= *marker),
+                ChangeStage::Purge => false,
             }
     }
 
@@ -120,55 +159,98 @@ impl PendingChange {
         let id = self.info.id;
         let stored = self.wait.verdict(now, state);
         match self.step {
-            ChangeStage::Drop => Some(stored?.map(|()| self.info.clone())),
+            ChangeStage::Hide(_) | ChangeStage::Purge => Some(stored?.map(|()| self.info.clone())),
             // Tombstone GC marks all unused ids of past days as dropped. If a member had finished
             // with this id's day before it stored the proposal, the id may be dropped later. So the
             // creation fails, and can be repeated.
             ChangeStage::Propose(_) if state.stability.latest_settled() > day_of(id) => {
-                state.keyspaces.drop(id);
+                state.keyspaces.purge(id);
                 Some(Err(self.wait.unavailable(state)))
             }
-            ChangeStage::Propose(_) | ChangeStage::Establish | ChangeStage::Set { .. }
+            ChangeStage::Propose(_)
+            | ChangeStage::Establish
+            | ChangeStage::Set { .. }
+            | ChangeStage::Show(..)
                 if state.is_dropped(id) =>
             {
                 Some(Err(RequestError::KeyspaceGone { id }))
             }
-            ChangeStage::Establish | ChangeStage::Set { .. } => match stored? {
-                Ok(()) => Some(Ok(state.keyspaces.records.get(&id)?.info(id, &state.intent()))),
-                Err(error) => Some(Err(error)),
-            },
-            ChangeStage::Propose(ref claim) => {
+            // A member of the majority may have settled that day before it stored the undrop.
+            ChangeStage::Show(_, day) if state.may_purge_drops_of(day) => {
+                Some(Err(RequestError::Unknown { acked: 0, needed: 1 }))
+            }
+            ChangeStage::Establish | ChangeStage::Set { .. } | ChangeStage::Show(..) => {
+                match stored? {
+                    Ok(()) => Some(Ok(state.keyspaces.records.get(&id)?.info(id, &state.intent()))),
+                    Err(error) => Some(Err(error)),
+                }
+            }
+            ChangeStage::Propose(ref purpose) => {
                 let outcome = self.name_conflict(state, now >= self.wait.deadline);
                 if let NameConflict::Lost = outcome {
-                    state.keyspaces.drop(id);
+                    state.keyspaces.purge(id);
                     return Some(Err(RequestError::KeyspaceExists {
                         name: self.info.name.clone(),
                     }));
                 }
                 if now >= self.wait.deadline {
-                    state.keyspaces.drop(id);
+                    state.keyspaces.purge(id);
                     return Some(Err(self.wait.unavailable(state)));
                 }
 
-                // A majority has stored the proposal and knows no competitor, so it can be
-                // established.
-                if matches!(outcome, NameConflict::Alone) && stored == Some(Ok(())) {
-                    match state.settle_claim(&self.info, claim) {
-                        Ok(true) => {}
-                        // Its new area cannot be published yet.
-                        Ok(false) => return None,
-                        Err(error) => {
-                            state.keyspaces.drop(id);
-                            return Some(Err(error));
-                        }
-                    }
-                    state.keyspaces.establish(id);
-                    self.step = ChangeStage::Establish;
-                    self.wait.stores.clear();
+                // A majority has stored the proposal and knows no competitor, so the name is won.
+                if !matches!(outcome, NameConflict::Alone) || stored != Some(Ok(())) {
+                    return None;
                 }
-                None
+                let taken = match purpose.clone() {
+                    Purpose::Creation(claim) => self.establish(state, &claim),
+                    Purpose::Undrop(undrop) => self.show(now, state, undrop),
+                };
+                if taken.is_err() {
+                    state.keyspaces.purge(id);
+                }
+                taken.err().map(Err)
             }
         }
+    }
+
+    /// Establishes the proposal, unless its new area cannot be published yet.
+    fn establish(
+        &mut self,
+        state: &mut MetadataState,
+        claim: &AreaClaim,
+    ) -> Result<(), RequestError> {
+        if state.settle_claim(&self.info, claim)? {
+            state.keyspaces.establish(self.info.id);
+            self.step = ChangeStage::Establish;
+            self.wait.stores.clear();
+        }
+        Ok(())
+    }
+
+    /// Gives the name of the proposal to the hidden keyspace.
+    fn show(
+        &mut self,
+        now: Instant,
+        state: &mut MetadataState,
+        Undrop { id, dropped, marker }: Undrop,
+    ) -> Result<(), RequestError> {
+        // The majority may have told of a purge, of another undrop, or that the time is over.
+        let record = state.keyspaces.records.get(&id);
+        let is_unchanged = record.is_some_and(|record| record.standing.as_ref() == Some(&dropped));
+        let day = dropped.dropped.map(|(day, _)| day);
+        let Some(day) = day.filter(|day| is_unchanged && !state.may_purge_drops_of(*day)) else {
+            return Err(RequestError::UnknownKeyspace { name: dropped.name });
+        };
+
+        let name = self.info.name.clone();
+        state.keyspaces.purge(self.info.id);
+        state.keyspaces.set_standing(id, Standing { marker, name, dropped: None });
+        self.info.id = id;
+        self.step = ChangeStage::Show(marker, day);
+        self.wait.stores.clear();
+        self.wait.for_all_until = Some(for_all_until(now, self.wait.deadline));
+        Ok(())
     }
 
     /// Compares this proposal with the other records of its name. `is_over`: the deadline has
@@ -254,22 +336,30 @@ impl Changes {
         self.hlc = self.hlc.max(state.keyspaces.newest_hlc()).next(now.wall);
         let marker = Marker(self.hlc, self.store);
         let started = match change.command {
-            KeyspaceCommand::Create { name, spec, area } => {
-                prepare(&name, spec, area, self.hlc, state)
-                    .and_then(|new| self.create(name, new, state, rng))
-            }
+            KeyspaceCommand::Create { name, spec, area } => prepare(
+                &name, spec, area, self.hlc, state,
+            )
+            .and_then(|NewKeyspace { spec, claim }| {
+                let info = self.propose(name, spec, state, rng)?;
+                Ok((info, Some(ChangeStage::Propose(Purpose::Creation(claim)))))
+            }),
             KeyspaceCommand::Set { name, change } => set(name, change, marker, state),
-            KeyspaceCommand::Drop { name } => drop_all(name, state),
+            KeyspaceCommand::Drop { name } => hide(name, marker, now.wall, state),
+            KeyspaceCommand::DropNow { name, id } => purge(name, id, state),
+            KeyspaceCommand::Undrop { name, id, new_name } => {
+                find_dropped(name, id, &new_name, state).and_then(|(found, dropped)| {
+                    let info = self.propose(new_name, found.spec, state, rng)?;
+                    let purpose = Purpose::Undrop(Undrop { id: found.id, dropped, marker });
+                    Ok((info, Some(ChangeStage::Propose(purpose))))
+                })
+            }
         };
         match started {
             Err(error) => Some(Err(error)),
             Ok((info, None)) => Some(Ok(info)),
             Ok((info, Some(step))) => {
-                // A drop or a new setting waits for all reachable nodes, but for at most half its
-                // time.
-                let wait = WAIT_FOR_ALL_MAX.min(change.deadline.since(now.instant) / 2);
-                let for_all_until =
-                    (!matches!(step, ChangeStage::Propose(_))).then_some(now.instant + wait);
+                let for_all_until = (!matches!(step, ChangeStage::Propose(_)))
+                    .then(|| for_all_until(now.instant, change.deadline));
                 let wait = MajorityWait {
                     deadline: change.deadline,
                     for_all_until,
@@ -305,7 +395,7 @@ impl Changes {
     ) -> bool {
         let abandoned_proposals = self.abandoned_proposals(state);
         for id in &abandoned_proposals {
-            state.keyspaces.drop(*id);
+            state.keyspaces.purge(*id);
         }
         if self.is_idle() {
             return !abandoned_proposals.is_empty();
@@ -377,14 +467,14 @@ impl Changes {
         spreading.map_or(Ok(()), |pending| Err(pending.wait.unavailable(state)))
     }
 
-    fn create(
+    /// Adds a record that is not established yet.
+    fn propose(
         &mut self,
         name: KeyspaceName,
-        new: NewKeyspace,
+        spec: KeyspaceSpec,
         state: &mut MetadataState,
         rng: &mut ChaCha8Rng,
-    ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
-        let NewKeyspace { spec, claim } = new;
+    ) -> Result<KeyspaceInfo, RequestError> {
         let is_delete_wins = spec.conflict() == Conflict::DeleteWins;
         let last = &mut self.last_ids[usize::from(is_delete_wins)];
         let id = state.keyspaces.unused_id(*last, state.stability.today, is_delete_wins, rng)?;
@@ -392,7 +482,7 @@ impl Changes {
         let record = KeyspaceRecord::proposed(name, spec, self.node, Marker(self.hlc, self.store));
         let info = record.info(id, &state.intent());
         state.keyspaces.records_mut().insert(id, record);
-        Ok((info, Some(ChangeStage::Propose(claim))))
+        Ok(info)
     }
 
     /// Returns proposals that this store made before a restart. No caller waits for them, and only
@@ -457,25 +547,76 @@ fn set(
     Ok((info, Some(ChangeStage::Set { change, marker })))
 }
 
-/// Drops the keyspace with this name, and all proposals of the name.
-fn drop_all(
+/// Hides the keyspace with this name, and purges all proposals of the name.
+fn hide(
     name: KeyspaceName,
+    marker: Marker,
+    wall: WallTime,
     state: &mut MetadataState,
 ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
-    let found: Vec<KeyspaceInfo> = state
-        .keyspaces
-        .named(&name)
-        .into_iter()
-        .map(|(id, r)| r.info(id, &state.intent()))
-        .collect();
-    let established = state.keyspace_by_name(&name);
-    let info = established
-        .or_else(|| found.first().cloned())
-        .ok_or(RequestError::UnknownKeyspace { name })?;
-    for keyspace in found {
-        state.keyspaces.drop(keyspace.id);
+    let found = named(&name, state);
+    let info = state.keyspace_by_name(&name).or_else(|| found.first().cloned());
+    let info = info.ok_or_else(|| RequestError::UnknownKeyspace { name: name.clone() })?;
+
+    // After an outage, this node's calendar can be days behind.
+    let dropped = Some((state.stability.today.max(Day::of(wall)), wall));
+    for KeyspaceInfo { id, .. } in found {
+        if state.keyspace_by_id(id).is_some() {
+            state.keyspaces.set_standing(id, Standing { marker, name: name.clone(), dropped });
+        } else {
+            state.keyspaces.purge(id);
+        }
     }
-    Ok((info, Some(ChangeStage::Drop)))
+    Ok((info, Some(ChangeStage::Hide(marker))))
+}
+
+/// Purges the keyspaces and proposals that have or had this name, or only the one with this id.
+fn purge(
+    name: KeyspaceName,
+    id: Option<KeyspaceId>,
+    state: &mut MetadataState,
+) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
+    let mut found = Vec::from_iter(state.keyspace_by_name(&name));
+    found.extend(named(&name, state));
+    found.extend(state.dropped_keyspaces().into_iter().map(|dropped| dropped.info));
+    found.retain(|info| info.name == name && id.is_none_or(|id| id == info.id));
+
+    let info = found.first().cloned().ok_or(RequestError::UnknownKeyspace { name })?;
+    for keyspace in found {
+        state.keyspaces.purge(keyspace.id);
+    }
+    Ok((info, Some(ChangeStage::Purge)))
+}
+
+/// Returns the keyspace and the proposals that have this name.
+fn named(name: &KeyspaceName, state: &MetadataState) -> Vec<KeyspaceInfo> {
+    let intent = state.intent();
+    state.keyspaces.named(name).into_iter().map(|(id, record)| record.info(id, &intent)).collect()
+}
+
+/// Returns the hidden keyspace that an undrop means, with its drop, if it can get the new name.
+fn find_dropped(
+    name: KeyspaceName,
+    id: Option<KeyspaceId>,
+    new_name: &KeyspaceName,
+    state: &MetadataState,
+) -> Result<(KeyspaceInfo, Standing), RequestError> {
+    let mut all = state.dropped_keyspaces().into_iter().map(|dropped| dropped.info);
+    let info = all.find(|info| info.name == name && id.is_none_or(|id| id == info.id));
+    let standing =
+        info.as_ref().and_then(|info| state.keyspaces.records.get(&info.id)?.standing.clone());
+    let (info, standing) = info.zip(standing).ok_or(RequestError::UnknownKeyspace { name })?;
+
+    check(new_name, &info.spec)?;
+    if !state.keyspaces.named(new_name).is_empty() {
+        return Err(RequestError::KeyspaceExists { name: new_name.clone() });
+    }
+    Ok((info, standing))
+}
+
+/// Returns until when a change waits for all reachable nodes: for at most half its time.
+fn for_all_until(now: Instant, deadline: Instant) -> Instant {
+    now + WAIT_FOR_ALL_MAX.min(deadline.since(now) / 2)
 }
 
 fn check(name: &KeyspaceName, spec: &KeyspaceSpec) -> Result<(), RequestError> {

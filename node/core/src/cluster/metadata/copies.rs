@@ -3,7 +3,7 @@
 //!
 //! Invariants: the durable copy only grows; the cached values belong to the durable copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::id::{KeyspaceId, NodeId, ViewId};
@@ -33,6 +33,8 @@ pub(super) struct Copies {
     pub(super) bases: DiffBases,
     pub(super) view: ViewId,
     pub(super) keyspaces: BTreeMap<KeyspaceId, KeyspaceInfo>,
+    /// Those of `keyspaces` that were dropped, and can be brought back.
+    pub(super) hidden: BTreeSet<KeyspaceId>,
     pub(super) indexes: BTreeMap<KeyspaceId, Vec<Index>>,
     pub(super) founded: Option<Proposal>,
     pub(super) active: Vec<Layout>,
@@ -53,6 +55,7 @@ impl Copies {
             bases: DiffBases::default(),
             view: ViewId(0),
             keyspaces: BTreeMap::new(),
+            hidden: BTreeSet::new(),
             indexes: BTreeMap::new(),
             founded: None,
             active: Vec::new(),
@@ -92,6 +95,8 @@ impl Copies {
         // Keyspaces show their areas, which are in the layouts.
         if encoded.schema.fingerprint != self.encoded.schema.fingerprint || active != self.active {
             self.keyspaces = durable.keyspaces();
+            self.hidden =
+                durable.dropped_keyspaces().iter().map(|dropped| dropped.info.id).collect();
             self.indexes = durable
                 .keyspaces
                 .records

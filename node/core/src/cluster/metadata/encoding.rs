@@ -22,7 +22,7 @@ use shoal_protocol::id::{
 use shoal_protocol::layout::{Intent, Layout};
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::region::Level;
-use shoal_protocol::time::{Hlc, WallTime};
+use shoal_protocol::time::{Day, Hlc, WallTime};
 
 use super::credentials::Credentials;
 use super::founding::{Proposal, ProposalId};
@@ -35,6 +35,7 @@ use super::parts::{EncodedState, PartSet};
 use super::quotas::QuotaTable;
 use super::register;
 use super::stability::{Horizon, MemberProgress, Stability};
+use super::standing::Standing;
 use super::state::MetadataState;
 
 /// Why bytes could not be decoded as cluster metadata. The state of the node did not change.
@@ -108,7 +109,12 @@ struct WireRecord {
     indexes: IndexTable,
     quotas: QuotaTable,
     level: (Level, Hlc, Actor),
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    standing: Option<WireStanding>,
 }
+
+/// The marker, the name, and the day and time of the drop.
+type WireStanding = (Hlc, Actor, KeyspaceName, Option<(Day, WallTime)>);
 
 /// Another state with its encoding. If it has the same schema, that is neither encoded nor decoded
 /// again.
@@ -339,7 +345,11 @@ impl From<WireProposal> for Proposal {
 impl From<&KeyspaceRecord> for WireRecord {
     fn from(record: &KeyspaceRecord) -> Self {
         Self {
-            name: record.name.clone(),
+            name: record.created_name.clone(),
+            standing: record
+                .standing
+                .clone()
+                .map(|Standing { marker, name, dropped }| (marker.0, marker.1, name, dropped)),
             created_as: record.created_as,
             creator: record.creator,
             created: (record.created.0, record.created.1),
@@ -358,7 +368,12 @@ impl From<WireRecord> for KeyspaceRecord {
         let quorum = wire.quorum;
         let ttl_s = wire.ttl_s;
         Self {
-            name: wire.name,
+            created_name: wire.name,
+            standing: wire.standing.map(|(hlc, store, name, dropped)| Standing {
+                marker: Marker(hlc, store),
+                name,
+                dropped,
+            }),
             created_as: wire.created_as,
             creator: wire.creator,
             created: Marker(wire.created.0, wire.created.1),

@@ -276,7 +276,7 @@ impl IndexCommand {
         } else if table.definitions.extract_if(.., |one| one.name == *name).count() == 0 {
             return Err(bad(format!(
                 "the keyspace `{}` has no index `{name}`; see `shoal index list`",
-                record.name
+                record.name()
             )));
         }
         table.prune_stages();

@@ -5,10 +5,10 @@
 //! writes into a keyspace that is withdrawn later. Settings that can change are last-writer-wins
 //! registers.
 //!
-//! A drop is permanent, so that a node with an old disk cannot bring a keyspace back. To keep the
-//! dropped ids small, a process gives out consecutive ids, and each id begins with the day of its
-//! proposal. When tombstone GC has finished with a day, all unused ids of that day count as
-//! dropped, which merges the ranges.
+//! A drop first only hides a record (`standing`). Its *purge* is permanent, so that a node with an
+//! old disk cannot bring a keyspace back. To keep the dropped ids small, a process gives out
+//! consecutive ids, and each id begins with the day of its proposal. When tombstone GC has finished
+//! with a day, all unused ids of that day count as dropped, which merges the ranges.
 //!
 //! Source: docs/design/layouts.md#cluster-metadata.
 //!
@@ -31,6 +31,7 @@ use shoal_storage::DroppedKeyspaces;
 
 use super::indexes::{IndexTable, within};
 use super::quotas::QuotaTable;
+use super::standing::Standing;
 
 /// Time and store of a write. No two writes have the same marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +39,9 @@ pub(super) struct Marker(pub(super) Hlc, pub(super) Actor);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyspaceRecord {
-    pub(super) name: KeyspaceName,
+    pub(super) created_name: KeyspaceName,
+    /// Set from the first drop on.
+    pub(super) standing: Option<Standing>,
     /// The settings at creation. The registers below replace `level`, `quorum` and `ttl_s`.
     pub(super) created_as: KeyspaceSpec,
     pub(super) creator: NodeId,
@@ -59,7 +62,8 @@ impl KeyspaceRecord {
         created: Marker,
     ) -> Self {
         Self {
-            name,
+            created_name: name,
+            standing: None,
             created_as: spec,
             creator,
             created,
@@ -77,7 +81,7 @@ impl KeyspaceRecord {
             self.created_as.changed(self.quorum.val, self.ttl_s.val).unwrap_or(self.created_as);
         KeyspaceInfo {
             id,
-            name: self.name.clone(),
+            name: self.name().clone(),
             spec: KeyspaceSpec { level: self.level.val, ..spec },
             area: intent.area(spec.class.area).cloned(),
         }
@@ -104,6 +108,7 @@ impl KeyspaceRecord {
 
     fn join(&mut self, other: &Self) {
         self.is_established |= other.is_established;
+        self.standing = self.standing.take().max(other.standing.clone());
         self.quorum.merge(other.quorum.clone());
         self.ttl_s.merge(other.ttl_s.clone());
         self.level.merge(other.level.clone());
@@ -175,7 +180,7 @@ impl KeyspaceTable {
         }
     }
 
-    pub(super) fn drop(&mut self, id: KeyspaceId) {
+    pub(super) fn purge(&mut self, id: KeyspaceId) {
         self.dropped.insert(id, id);
         self.records_mut().remove(&id);
     }
@@ -199,15 +204,20 @@ impl KeyspaceTable {
         }
     }
 
-    /// Returns the established and proposed records of a name, the oldest first.
+    /// Returns the established and proposed records of a name, the oldest first. Hidden ones have
+    /// no name.
     pub(super) fn named(&self, name: &KeyspaceName) -> Vec<(KeyspaceId, &KeyspaceRecord)> {
-        let mut found: Vec<_> =
-            self.records.iter().filter(|(_, r)| r.name == *name).map(|(&id, r)| (id, r)).collect();
+        let mut found: Vec<_> = self
+            .records
+            .iter()
+            .filter(|(_, r)| r.name() == name && r.dropped().is_none())
+            .map(|(&id, r)| (id, r))
+            .collect();
         found.sort_by_key(|&(id, record)| (record.created, id));
         found
     }
 
-    /// Returns the keyspaces that clients can use.
+    /// Returns the keyspaces that have rows, also the hidden ones.
     pub(super) fn established(&self, intent: &Intent) -> BTreeMap<KeyspaceId, KeyspaceInfo> {
         self.records
             .iter()
@@ -227,7 +237,8 @@ impl KeyspaceTable {
             .records
             .values()
             .flat_map(|r| [r.created, r.quorum.marker, r.ttl_s.marker, r.level.marker]);
-        readings.map(|marker| marker.0).max().unwrap_or_default()
+        let standings = self.records.values().filter_map(|r| Some(r.standing.as_ref()?.marker));
+        readings.chain(standings).map(|marker| marker.0).max().unwrap_or_default()
     }
 }
 
@@ -266,7 +277,7 @@ mod tests {
             for _ in 0..KEYSPACES_COUNT_MAX {
                 let id = table.unused_id(last, Day(9), is_delete_wins, &mut rng).unwrap();
                 assert!(ids.insert(id) && id.is_delete_wins() == is_delete_wins);
-                table.drop(id);
+                table.purge(id);
                 last = Some(id);
             }
             assert_eq!(table.dropped.ranges().len(), index + 1);

@@ -220,8 +220,8 @@ impl MetadataState {
             .map(|record| record.info(id, &self.intent()))
     }
 
-    /// Returns whether the keyspace was dropped, or withdrawn during its creation. So are unused
-    /// ids from before the horizon.
+    /// Returns whether the keyspace was dropped for good, or withdrawn during its creation. So are
+    /// unused ids from before the horizon.
     #[must_use]
     pub fn is_dropped(&self, id: KeyspaceId) -> bool {
         self.keyspaces.dropped.contains(&id)
@@ -271,8 +271,9 @@ impl MetadataState {
     /// Joins this node's progress in tombstone GC. Returns whether anything changed.
     pub(super) fn note_stability(&mut self, news: &Stability) -> bool {
         // A node that moves the horizon has heard from every member, and so knows all keyspaces of
-        // earlier days. The other ids of those days can never be used.
+        // earlier days. The other ids of those days can never be used. It also knows all undrops.
         if news.horizon.day > self.stability.horizon.day {
+            self.keyspaces.purge_dropped_before(news.horizon.day);
             self.keyspaces.close_gaps_before(news.horizon.day.min(self.stability.today));
         }
         self.stability.join(news)
@@ -363,7 +364,7 @@ mod tests {
                 }
             }
             (3, Some(id)) => state.keyspaces.establish(id),
-            (4, Some(id)) => state.keyspaces.drop(id),
+            (4, Some(id)) => state.keyspaces.purge(id),
             (5, Some(id)) => {
                 let change = KeyspaceChange {
                     quorum: Some(QuorumMode::Sloppy),

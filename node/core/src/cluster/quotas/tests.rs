@@ -22,7 +22,7 @@ fn quotas(limits: &[(&str, u64)]) -> Quotas {
     let name = KeyspaceName::new("app").unwrap();
     quotas.set_limits(
         NOW,
-        [(APP, KeyspaceQuotas { name, class: CLASS, is_lww: false, limits })].into(),
+        [(APP, KeyspaceQuotas { name, class: CLASS, is_lww: false, is_hidden: false, limits })].into(),
     );
     quotas
 }

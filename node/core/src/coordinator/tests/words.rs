@@ -80,6 +80,8 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::Members(_)
         | PeerResponse::HandoffNoted
         | PeerResponse::Report(_)
+        | PeerResponse::Costs(_)
+        | PeerResponse::LogFilter(_)
         | PeerResponse::Repair(_) => panic!("no replica responds with this: {response:?}"),
     }
 }

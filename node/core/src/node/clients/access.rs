@@ -87,7 +87,16 @@ impl Principal {
                     request: IndexRequest::Create { .. } | IndexRequest::Drop { .. },
                 }
                 | KeyspaceRequest::Set { name, .. }
+                | KeyspaceRequest::DropNow { name, .. }
                 | KeyspaceRequest::Drop { name } => rights.check(Right::Admin, name, None),
+                // Grants stay with names, so the data gets the readers of the new name.
+                KeyspaceRequest::Undrop { name, new_name, .. } => {
+                    rights.check(Right::Admin, name, None)?;
+                    rights.check(Right::Admin, new_name.as_ref().unwrap_or(name), None)
+                }
+                // The writes themselves are checked later. The audit log has no lines for users.
+                KeyspaceRequest::Announce { name, .. } if rights.reach(name) => Ok(()),
+                KeyspaceRequest::Announce { name, .. } => rights.check(Right::Write, name, None),
                 KeyspaceRequest::Show { name }
                 | KeyspaceRequest::Indexes { name, request: IndexRequest::List } => {
                     if rights.reach(name) {
@@ -103,7 +112,7 @@ impl Principal {
                 // A keyspace takes an id for ever, and a new replication class adds partitions to
                 // every node.
                 KeyspaceRequest::Create { .. } => rights.check_everywhere(Right::Admin),
-                KeyspaceRequest::List => Ok(()),
+                KeyspaceRequest::List | KeyspaceRequest::ListDropped => Ok(()),
             },
             ClientRequest::Cluster(request) => match request {
                 ClusterRequest::MemberViews
@@ -117,6 +126,8 @@ impl Principal {
                 | ClusterRequest::Drain { .. }
                 | ClusterRequest::SetRepairRate(_)
                 | ClusterRequest::Regions(Some(_))
+                | ClusterRequest::Costs
+                | ClusterRequest::LogFilters(_)
                 | ClusterRequest::Quotas(QuotaRequest::Set { .. }) => {
                     rights.check_everywhere(Right::Admin)
                 }
@@ -286,6 +297,7 @@ impl Node {
             .metadata
             .keyspaces()
             .values()
+            .filter(|info| !self.cluster.metadata.hidden_keyspaces().contains(&info.id))
             .filter(|info| !self.cluster.metadata.is_spreading(info.id));
         let mut found: Vec<_> = all.filter(|info| rights.reach(&info.name)).cloned().collect();
         found.sort_by(|one, other| one.name.cmp(&other.name));

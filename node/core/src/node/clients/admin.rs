@@ -4,6 +4,7 @@
 //! metadata. A change is passed to the metadata, and the client gets its response when a majority
 //! of the members has stored the change, or when it was refused.
 
+use shoal_protocol::access::Right;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{AccessRequest, ClientResponse, KeyspaceRequest};
 use shoal_protocol::cluster::LayoutChange;
@@ -37,7 +38,19 @@ impl Node {
             }
             KeyspaceRequest::Set { name, change } => KeyspaceCommand::Set { name, change },
             KeyspaceRequest::Drop { name } => KeyspaceCommand::Drop { name },
-            KeyspaceRequest::Show { name } => {
+            KeyspaceRequest::DropNow { name, id } => KeyspaceCommand::DropNow { name, id },
+            KeyspaceRequest::Undrop { name, id, new_name } => {
+                let new_name = new_name.unwrap_or_else(|| name.clone());
+                KeyspaceCommand::Undrop { name, id, new_name }
+            }
+            KeyspaceRequest::ListDropped => {
+                let mut dropped = self.cluster.metadata.state().dropped_keyspaces();
+                dropped
+                    .retain(|dropped| rights.check(Right::Admin, &dropped.info.name, None).is_ok());
+                return clients::respond(tag, Ok(ClientResponse::DroppedKeyspaces(dropped)), out);
+            }
+            // The host writes the line of an announcement.
+            KeyspaceRequest::Show { name } | KeyspaceRequest::Announce { name, .. } => {
                 return clients::respond(tag, self.show_keyspace(name), out);
             }
             KeyspaceRequest::Indexes { name: keyspace, request } => {

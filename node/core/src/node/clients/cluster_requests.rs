@@ -48,6 +48,13 @@ impl Node {
             ClusterRequest::MemberViews => self.ask_all_nodes(now, waiting, Topic::Members, out),
             ClusterRequest::Repair => self.ask_all_nodes(now, waiting, Topic::Repair, out),
             ClusterRequest::WeighLayouts => self.ask_all_nodes(now, waiting, Topic::Sizes, out),
+            ClusterRequest::Costs => {
+                let topic = Topic::Costs(self.cluster.metadata.region().to_owned());
+                self.ask_all_nodes(now, waiting, topic, out);
+            }
+            ClusterRequest::LogFilters(change) => {
+                self.ask_all_nodes(now, waiting, Topic::LogFilters(change), out)
+            }
             ClusterRequest::Regions(sync) => match self.regions_topic(sync) {
                 Ok(topic) => self.ask_all_nodes(now, waiting, topic, out),
                 Err(error) => respond(tag, Err(error), out),
@@ -136,7 +143,7 @@ impl Node {
         place: Place,
     ) -> Result<(Topic, Reservation), RequestError> {
         let gone = RequestError::KeyspaceGone { id: place.keyspace };
-        let info = self.cluster.metadata.keyspace_by_id(place.keyspace).ok_or(gone)?;
+        let info = self.cluster.metadata.visible_keyspace(place.keyspace).ok_or(gone)?;
         names(&place.collection, &place.key)?;
         client.rights.check(Right::Read, &info.name, Some(&place.collection))?;
         if let Err(mut error) = residency(info, self.cluster.metadata.region()) {

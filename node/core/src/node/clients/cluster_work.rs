@@ -48,13 +48,17 @@ impl ClusterWork {
 /// is costly.
 const fn interval_of(request: &ClientRequest) -> Option<Duration> {
     use ClusterRequest::{Layouts, MemberViews, Repair, WeighLayouts};
-    use KeyspaceRequest::{Drop, Indexes, Set};
-    if matches!(request, ClientRequest::Keyspace(Indexes { request: IndexRequest::List, .. })) {
+    use KeyspaceRequest::{Drop, DropNow, Indexes, ListDropped, Set, Undrop};
+    if matches!(
+        request,
+        ClientRequest::Keyspace(Indexes { request: IndexRequest::List, .. } | ListDropped)
+    ) {
         Some(REPORT_INTERVAL)
     } else if matches!(
         request,
-        ClientRequest::Keyspace(Indexes { .. } | Set { .. } | Drop { .. })
-            | ClientRequest::Cluster(ClusterRequest::RecordBackup(_))
+        ClientRequest::Keyspace(
+            Indexes { .. } | Set { .. } | Drop { .. } | DropNow { .. } | Undrop { .. }
+        ) | ClientRequest::Cluster(ClusterRequest::RecordBackup(_))
     ) {
         Some(KEYSPACE_CHANGE_INTERVAL)
     } else if matches!(request, ClientRequest::Cluster(WeighLayouts)) {

@@ -155,9 +155,18 @@ impl Node {
                 KeyspaceRequest::Show { name }
                 | KeyspaceRequest::Set { name, .. }
                 | KeyspaceRequest::Drop { name }
+                | KeyspaceRequest::Announce { name, .. }
                 | KeyspaceRequest::Indexes { name, .. },
             ) => self.cluster.metadata.keyspace_by_name(name).is_none(),
-            ClientRequest::Keyspace(KeyspaceRequest::Create { .. } | KeyspaceRequest::List)
+            // This node may not have heard of the drop or the undrop that these requests follow.
+            ClientRequest::Keyspace(
+                KeyspaceRequest::DropNow { .. } | KeyspaceRequest::Undrop { .. },
+            ) => true,
+            ClientRequest::Keyspace(
+                KeyspaceRequest::Create { .. }
+                | KeyspaceRequest::List
+                | KeyspaceRequest::ListDropped,
+            )
             | ClientRequest::Cluster(_)
             | ClientRequest::Access(_) => false,
         }

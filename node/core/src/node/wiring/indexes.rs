@@ -248,7 +248,7 @@ mod tests {
             .map(|grant| listed(grant, IndexRequest::List));
         assert_eq!(seen, [Ok(3), Ok(1), Err("forbidden")]);
 
-        rig.request(ClientRequest::Keyspace(KeyspaceRequest::Drop { name })).unwrap();
+        rig.request(ClientRequest::Keyspace(KeyspaceRequest::DropNow { name, id: None })).unwrap();
         assert_eq!(rig.node.indexes(), Indexes::new());
     }
 }

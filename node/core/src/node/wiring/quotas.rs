@@ -56,6 +56,7 @@ impl Node {
                     name: info.name.clone(),
                     class: info.spec.class,
                     is_lww: info.spec.conflict().is_lww(),
+is_hidden: metadata.hidden_keyspaces().contains(&info.id),
                     limits,
                 };
                 all.insert(info.id, quotas);

@@ -175,6 +175,13 @@ impl Node {
                 let report = self.regions_report(cx, sync);
                 cx.respond(requester, report);
             }
+            NodeQuery::Costs(region) => {
+                cx.respond(requester, self.costs_report(cx.now.instant, &region))
+            }
+            NodeQuery::LogFilter(change) => {
+                let report = self.log_report(change, cx.out);
+                cx.respond(requester, report);
+            }
             NodeQuery::Sizes => self.on_anti_entropy_request(
                 cx,
                 self.config.node,

@@ -8,7 +8,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use shoal_protocol::access::is_within;
-use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place, encode_part};
+use shoal_protocol::address::{
+    COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KeyspaceName, Place, encode_part,
+};
 use shoal_protocol::client::{Find, KeyspaceInfo, KeyspaceLayout, SCAN_LIMIT_MAX, Scan, ScanScope};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
@@ -261,23 +263,26 @@ impl Selection {
             return RequestError::NeedsIndex { command, is_building: true };
         }
         // Creating an index that exists already does no harm.
-        let commands: Vec<String> = wanted.iter().map(|paths| self.create_command(paths)).collect();
+        let collection = self.top_collection().map(|collection| &collection[..]);
+        let commands: Vec<String> =
+            wanted.iter().map(|paths| index_command(&self.info.name, collection, paths)).collect();
         RequestError::NeedsIndex { command: commands.join(" && "), is_building: false }
     }
+}
 
-    /// Returns the command that creates an index for the scope.
-    fn create_command(&self, paths: &[FieldPath]) -> String {
-        let keyspace = &self.info.name;
-        let paths = quoted(FieldPath::join(paths));
-        match self.top_collection() {
-            Some(collection) if collection.is_empty() => {
-                format!("shoal index create {keyspace} {paths}")
-            }
-            Some(collection) => {
-                format!("shoal index create {keyspace}/{} {paths}", encode_part(collection))
-            }
-            None => format!("shoal index create {keyspace} {paths} --across"),
+/// Returns the command that creates an index for a collection, or with `None` across the keyspace.
+pub(crate) fn index_command(
+    keyspace: &KeyspaceName,
+    collection: Option<&[u8]>,
+    paths: &[FieldPath],
+) -> String {
+    let paths = quoted(FieldPath::join(paths));
+    match collection {
+        Some([]) => format!("shoal index create {keyspace} {paths}"),
+        Some(collection) => {
+            format!("shoal index create {keyspace}/{} {paths}", encode_part(collection))
         }
+        None => format!("shoal index create {keyspace} {paths} --across"),
     }
 }
 

@@ -62,6 +62,16 @@ pub(super) async fn repair(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     Ok(Json(reports::repair(&views(&caller).await?, false)))
 }
 
+/// Returns the costliest requests of all nodes.
+pub(super) async fn top(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    let response =
+        caller.request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Costs)).await?;
+    let ClientResponse::Costs(report) = response else {
+        return Err(Problem::unexpected_response());
+    };
+    Ok(Json(reports::costs(&report)))
+}
+
 pub(super) async fn totals(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let views = views(&caller).await?;
     let response = caller.request(None, ClientRequest::Keyspace(KeyspaceRequest::List)).await?;

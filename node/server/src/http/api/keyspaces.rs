@@ -81,6 +81,27 @@ pub(super) async fn drop_one(
     Ok(Json(KeyspaceDocument::from(&info)).into_response())
 }
 
+/// Writes to the audit log that the caller is about to delete all keys of a collection or keyspace.
+pub(super) async fn announce_clear(
+    caller: HttpCaller,
+    Path(name): Path<String>,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Clear {
+        /// Percent-encoded, as in an address.
+        collection: Option<String>,
+    }
+
+    let Clear { collection } = settings(&body, r#"a clear, such as {"collection": "orders"}"#)?;
+    let collection = collection.map(|name| shoal_protocol::address::decode_part(&name).into());
+    let action = shoal_protocol::client::BulkAction::Clear;
+    let request = KeyspaceRequest::Announce { name: named(name)?, collection, action };
+    let info = one(&caller, ClientRequest::Keyspace(request)).await?;
+    Ok(Json(KeyspaceDocument::from(&info)).into_response())
+}
+
 /// Reads the settings of a keyspace or an index. An error calls that `subject`.
 pub(super) fn settings<T: DeserializeOwned>(body: &[u8], subject: &str) -> Result<T, Problem> {
     // The body is parsed on the connection's thread, before the caller's rights are checked.

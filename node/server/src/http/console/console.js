@@ -10,6 +10,7 @@ import { findings, nodesOf } from './health.js';
 import { nodesPage } from './nodes.js';
 import { overviewPage } from './overview.js';
 import { policyPage } from './policy.js';
+import { requestsPage } from './requests.js';
 import { runbookPage } from './runbook.js';
 import { tenantsPage } from './tenants.js';
 import { usersPage } from './users.js';
@@ -24,6 +25,7 @@ const PAGES = {
   users: usersPage,
   groups: groupsPage,
   policy: policyPage,
+  requests: requestsPage,
   tenants: tenantsPage,
   runbooks: runbookPage,
 };

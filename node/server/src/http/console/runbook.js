@@ -10,6 +10,7 @@ const TITLES = {
   'split-network': 'A network partition',
   'lost-region': 'A region is lost',
   'slow-link': 'A link between regions is slow',
+  'slow-requests': 'Requests are slow',
   'full-disk': 'A disk is full',
   'damaged-disk': 'A disk is damaged',
   'stalled-repair': 'Repair is stalled',

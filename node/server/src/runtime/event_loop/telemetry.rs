@@ -41,9 +41,10 @@ impl Telemetry {
         let NewRequest { key, caller, request, name } = *new;
         let id = name.map(|name| Arc::clone(&name.id));
         self.tracer.began(key, operation(request), name, now);
-        self.meter.began(key, request, id.clone(), now);
+        self.meter.began(key, request, &caller.principal, now);
         self.audit.began(key, &caller.principal, request);
         if let Some(id) = id {
+            self.meter.name(key, Arc::clone(&id));
             self.audit.name(key, id);
         }
     }

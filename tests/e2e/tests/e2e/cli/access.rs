@@ -12,7 +12,7 @@ use super::program::{Done, Place};
 use super::servers::Servers;
 
 /// Runs a command with this token.
-fn run_as(servers: &Servers, token: &str, arguments: &[&str]) -> Done {
+pub(super) fn run_as(servers: &Servers, token: &str, arguments: &[&str]) -> Done {
     let place = Place::new();
     let mut command = place.command(&[&["--url", servers.url(0)], arguments].concat());
     command.env("SHOAL_TOKEN", token).output().unwrap().into()

@@ -62,6 +62,11 @@ fn a_confined_keyspace_is_restored_as_confined_and_moves_only_on_command() {
         http(dev.address(1), "GET /v1/data/people/users/ada", &[], "").unwrap();
     assert!(status == 421 && response.contains(dev.address(0)), "{response}");
 
+    // The shapes of queries tell the names of collections and fields.
+    run("count people/users").ok();
+    let top_at = |region: &str| run(&format!("top --via-region {region}")).ok();
+    assert!(top_at("eu").contains("people/users") && !top_at("us").contains("people"));
+
     run("backup init saved").ok();
     run("backup create saved --keyspace people").ok();
     run("restore saved --keyspace people --into app --as-new").fails("config", 2);

@@ -219,6 +219,8 @@ impl Tale {
             | PeerResponse::Members(_)
             | PeerResponse::Watch(_)
             | PeerResponse::Report(_)
+            | PeerResponse::Costs(_)
+            | PeerResponse::LogFilter(_)
             | PeerResponse::Repair(RepairResponse::Sizes(_)) => "told".into(),
         }
     }

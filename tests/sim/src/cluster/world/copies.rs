@@ -96,6 +96,12 @@ impl KeyCopies {
 }
 
 impl World {
+    /// Returns whether any running node has purged a keyspace.
+    pub(in crate::cluster) fn has_purged(&self, keyspace: KeyspaceId) -> bool {
+        let mut processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
+        processes.any(|process| process.node.metadata_state().is_dropped(keyspace))
+    }
+
     /// Notes that a node's copies may be given up.
     pub(in crate::cluster) fn note_loss(&mut self, node: usize) {
         self.copies.lost.insert(self.id(node));

@@ -78,7 +78,7 @@ fn a_change_is_acknowledged_by_a_majority_and_seen_by_all() {
     );
     assert_eq!(world.metadata(0).keyspace_by_id(info.id), Some(&set));
 
-    let dropped = world.change(2, KeyspaceCommand::Drop { name: name("app") });
+    let dropped = world.change(2, KeyspaceCommand::DropNow { name: name("app"), id: None });
     world.run_for(SETTLE);
     assert_eq!(world.verdicts[&dropped], Ok(set));
     let again = world.change(0, create("app"));
@@ -108,7 +108,7 @@ fn every_reachable_node_shows_an_acknowledged_setting_or_drop() {
     let changed = acknowledged(&mut world, KeyspaceCommand::Set { name: name("app"), change });
     assert_eq!(shown(&world)[..], vec![Some(changed); 5]);
 
-    acknowledged(&mut world, KeyspaceCommand::Drop { name: name("app") });
+    acknowledged(&mut world, KeyspaceCommand::DropNow { name: name("app"), id: None });
     assert_eq!(shown(&world), [const { None }; 5]);
 }
 
@@ -121,7 +121,7 @@ fn a_node_that_missed_more_changes_than_its_peers_remember_catches_up_and_brings
     world.link(0, 2, false);
     world.link(1, 2, false);
     for _ in 0..100 {
-        acknowledged(&mut world, KeyspaceCommand::Drop { name: name("app") });
+        acknowledged(&mut world, KeyspaceCommand::DropNow { name: name("app"), id: None });
         acknowledged(&mut world, create("app"));
     }
 
@@ -153,7 +153,7 @@ fn before_the_horizon_only_live_keyspaces_divide_the_dropped_ids() {
             .keyspaces
             .records_mut()
             .extend(world.metadata(0).state().keyspaces.records.as_ref().clone());
-        acknowledged(&mut world, KeyspaceCommand::Drop { name: name("app") });
+        acknowledged(&mut world, KeyspaceCommand::DropNow { name: name("app"), id: None });
         advance_gc(&mut world, 0, |news| news.today = Day(day));
     }
     assert_eq!(world.metadata(2).state().dropped().ranges().len(), 5);
@@ -212,7 +212,7 @@ fn a_silent_node_delays_a_drop_by_a_second_and_an_unreachable_one_does_not() {
         acknowledged(&mut world, create("app"));
         fault(&mut world);
         let began = world.now;
-        acknowledged(&mut world, KeyspaceCommand::Drop { name: name("app") });
+        acknowledged(&mut world, KeyspaceCommand::DropNow { name: name("app"), id: None });
         world.now.since(began).as_secs()
     };
     assert_eq!(seconds_of_drop(|world| _ = world.links.remove(&(0, 2))), 1);
@@ -356,7 +356,10 @@ fn an_invalid_keyspace_is_refused_at_once() {
             change(&mut spec);
             KeyspaceCommand::Create { name, spec, area: None }
         }
-        KeyspaceCommand::Set { .. } | KeyspaceCommand::Drop { .. } => unreachable!(),
+        KeyspaceCommand::Set { .. }
+        | KeyspaceCommand::Drop { .. }
+        | KeyspaceCommand::DropNow { .. }
+        | KeyspaceCommand::Undrop { .. } => unreachable!(),
     };
 
     assert_eq!(refused(create("_system")), "bad_request");
@@ -379,7 +382,10 @@ fn an_invalid_keyspace_is_refused_at_once() {
             "bad_request"
         );
     }
-    assert_eq!(refused(KeyspaceCommand::Drop { name: name("app") }), "unknown_keyspace");
+    assert_eq!(
+        refused(KeyspaceCommand::DropNow { name: name("app"), id: None }),
+        "unknown_keyspace"
+    );
     let change = KeyspaceChange { quorum: None, ttl_s: Some(Some(9)), level: None };
     assert_eq!(refused(KeyspaceCommand::Set { name: name("app"), change }), "unknown_keyspace");
 

@@ -152,8 +152,15 @@ fn after_keyspace(last: &KeyspaceRequest) -> Option<KeyspaceRequest> {
         KeyspaceRequest::Create { .. } => {
             KeyspaceRequest::Indexes { name, request: IndexRequest::Drop { name: "a".into() } }
         }
-        KeyspaceRequest::Indexes { .. } => KeyspaceRequest::List,
-        KeyspaceRequest::List => return None,
+        KeyspaceRequest::Indexes { .. } => KeyspaceRequest::DropNow { name, id: None },
+        KeyspaceRequest::DropNow { .. } => {
+            KeyspaceRequest::Undrop { name, id: None, new_name: None }
+        }
+        KeyspaceRequest::Undrop { .. } => KeyspaceRequest::List,
+        // Callers may send these if they may send `Show` and `List`.
+        KeyspaceRequest::List | KeyspaceRequest::ListDropped | KeyspaceRequest::Announce { .. } => {
+            return None;
+        }
     })
 }
 
@@ -165,7 +172,9 @@ fn after_cluster(last: &ClusterRequest) -> Option<ClusterRequest> {
         ClusterRequest::Layouts => ClusterRequest::WeighLayouts,
         ClusterRequest::WeighLayouts => ClusterRequest::Regions(None),
         ClusterRequest::Regions(_) => ClusterRequest::Repair,
-        ClusterRequest::Repair => ClusterRequest::Drain { node: NodeId(1) },
+        ClusterRequest::Repair => ClusterRequest::Costs,
+        ClusterRequest::Costs => ClusterRequest::LogFilters(None),
+        ClusterRequest::LogFilters(_) => ClusterRequest::Drain { node: NodeId(1) },
         ClusterRequest::Drain { .. } => ClusterRequest::SetRepairRate(Default::default()),
         ClusterRequest::SetRepairRate(_) => ClusterRequest::RecordBackup(WallTime(1)),
         ClusterRequest::RecordBackup(_) => ClusterRequest::PauseTransactions {

@@ -109,6 +109,7 @@ impl Scene {
             partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
             dropped: &Default::default(),
+            hidden: &Default::default(),
             indexes: &BTreeMap::new(),
             quotas: &Default::default(),
             context_keys: &ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
