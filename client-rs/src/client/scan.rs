@@ -27,9 +27,12 @@ use shoal_protocol::client::{
 use shoal_protocol::conditional::{Condition, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
-use shoal_protocol::object::{DocumentLifetime, Element, LeaseTerms, Operation, Skim, Value, View};
+use shoal_protocol::object::{
+    DocumentLifetime, Element, LeaseTerms, Object, Operation, Skim, Value, View,
+};
 use shoal_protocol::query::{Aggregate, FieldPath, Query};
 use shoal_protocol::region::Level;
+use shoal_protocol::time::{Hlc, WallTime};
 
 pub use self::aggregate::Aggregates;
 pub use self::select::{Select, SelectedRow};
@@ -76,6 +79,8 @@ pub struct Scan {
     deadline: Option<Duration>,
     /// The replicas that the scan of a backup must read.
     pinned: Option<Vec<NodeId>>,
+    /// Whether rows get their `written_at`.
+    is_dated: bool,
     /// Whether this call has read a page. Its other pages must come from the same keyspace, also
     /// after a drop. A cursor is only a place in the order of the rows, and begins a new call.
     has_begun: bool,
@@ -107,6 +112,10 @@ pub struct Row {
     pub lease: Option<LeaseTerms>,
     /// The lifetime, if the content was written as a document.
     pub lifetime: Option<DocumentLifetime>,
+    /// When the newest part of the content was written, by the clock of its writer. A removal
+    /// leaves no time, so this is `None` for an absent key, and can go back when a field is
+    /// removed. A scan sets it only if it is [`dated`](Scan::dated).
+    pub written_at: Option<WallTime>,
 }
 
 impl Row {
@@ -229,6 +238,7 @@ impl Scan {
             limit: None,
             deadline: None,
             pinned: None,
+            is_dated: false,
             has_begun: false,
         }
     }
@@ -301,6 +311,13 @@ impl Scan {
     #[must_use]
     pub fn keys_only(self) -> Self {
         self.with(|request| request.values = false)
+    }
+
+    /// Gives each row its [`written_at`](Row::written_at). This takes longer, because the client
+    /// must then decode the metadata of each field.
+    #[must_use]
+    pub fn dated(self) -> Self {
+        Self { is_dated: true, ..self }
     }
 
     /// Sets the regions in which each page needs its quorum, instead of the keyspace's level.
@@ -595,14 +612,16 @@ impl Scan {
 
         // `Skim` reads the content without decoding the whole object, and so does not find every
         // fault. A backup decodes it fully, because it must not replace a good copy by a wrong one.
-        // A consistent key needs the object for its version.
-        let needs_object =
-            view.is_some() && (self.pinned.is_some() || self.info.spec.kind.has_versions());
+        // A consistent key needs the object for its version, and a dated scan for its time.
+        let needs_object = view.is_some()
+            && (self.pinned.is_some() || self.info.spec.kind.has_versions() || self.is_dated);
         let object = needs_object.then(|| decode(&row.object)).transpose()?;
         let versioned = object.as_ref().filter(|_| self.info.spec.kind.has_versions());
         let view = versioned
             .map(|object| object.client_view(self.info.spec.conflict(), self.client.time()))
             .or(view);
+        let dated = object.as_ref().zip(view.as_ref()).filter(|_| self.is_dated);
+        let written_at = dated.and_then(|(object, view)| written_at(object, view));
         let (version, lease) =
             object.map(|object| version_in(&self.info, &object)).unwrap_or_default();
         Ok(Row {
@@ -613,8 +632,16 @@ impl Scan {
             version,
             lease,
             lifetime,
+            written_at,
         })
     }
+}
+
+/// Returns the [`Row::written_at`] of an object that shows as `view`.
+pub(super) fn written_at(object: &Object, view: &View) -> Option<WallTime> {
+    let newest = object.hlc_max();
+    // An expired value still has the time of its write, which is not the time at which it vanished.
+    (*view != View::Absent && newest != Hlc::default()).then(|| newest.wall())
 }
 
 /// A stream of rows. It requests the next page when all rows of the last one were taken.

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use super::engine::Call;
 use super::known_keyspace::KnownKeyspace;
 use super::operate::{decode, version_in};
-use super::scan::Row;
+use super::scan::{Row, written_at};
 use super::{Client, Collection, Key, Keyspace, Subtree, spans};
 use crate::error::Error;
 use crate::retry::{Repeat, backoff};
@@ -320,10 +320,20 @@ fn with_view(
                 session.observe(clock, &place, &object);
             }
             let wall = clock.now().wall;
-            let view = Some(object.client_view(info.spec.conflict(), wall));
+            let view = object.client_view(info.spec.conflict(), wall);
+            let written_at = written_at(&object, &view);
             let lifetime = object.document_lifetime(info.spec.conflict(), wall);
             let (version, lease) = version_in(info, &object);
-            WatchEvent::Changed(Row { collection, key, view, context, version, lease, lifetime })
+            WatchEvent::Changed(Row {
+                collection,
+                key,
+                view: Some(view),
+                context,
+                version,
+                lease,
+                lifetime,
+                written_at,
+            })
         }
     })
 }
