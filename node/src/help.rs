@@ -1,9 +1,14 @@
-//! Keeps the options for connections out of the help of commands that use none of them.
+//! Arranges the help: commands are listed in groups, and the options for connections are kept out
+//! of the help of commands that use none of them.
 //!
 //! These options are global, so that they can stand before or after any command. A command's own
 //! option of the same name takes the place of the global one, and can be hidden.
 
+mod groups;
+
 use clap::Command;
+
+pub(crate) use groups::in_groups;
 
 /// Hides the options for connections in the commands that talk to no cluster.
 pub(crate) fn without_unused(shoal: Command) -> Command {
@@ -20,6 +25,8 @@ pub(crate) fn without_unused(shoal: Command) -> Command {
     })
 }
 
+/// The width of the help on a wide terminal.
+pub(crate) const COLUMNS_MAX: usize = 100;
 const CONNECTION_OPTIONS: [&str; 6] =
     ["url", "via", "via_region", "level", "timeout", "sessionless"];
 const UNCONNECTED_COMMANDS: [&str; 5] = ["server", "dev", "config", "store", "completions"];

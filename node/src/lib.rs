@@ -45,11 +45,11 @@ use terminal::output::Output;
 
 /// A leaderless, Dynamo-style database: server and client in one.
 #[derive(Debug, Parser)]
-#[command(name = "shoal", version, propagate_version = true, max_term_width = 100)]
+#[command(name = "shoal", version, propagate_version = true, max_term_width = help::COLUMNS_MAX)]
 struct Cli {
     #[command(flatten)]
     connect: Connect,
-    /// Print JSON, one document per line.
+    /// Print JSON: one document per line, or indented on a terminal.
     #[arg(long, global = true, help_heading = None)]
     json: bool,
     #[command(subcommand)]
@@ -124,7 +124,7 @@ enum Command {
     Flag(data::typed::FlagCommand),
     /// Write the rows of a CSV, TSV, JSON or NDJSON file into a keyspace.
     Import(bulk::import::Args),
-    /// Print every record of a keyspace as NDJSON.
+    /// Print a keyspace, a collection or the rows of a query as NDJSON or CSV.
     Export(bulk::export::Args),
     /// Create, list, verify or prune backups, in a directory or in S3.
     #[command(subcommand)]
@@ -190,7 +190,7 @@ enum Command {
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
-    let command = terminal::paths::without_urls(Cli::command());
+    let command = terminal::paths::without_urls(help::in_groups(Cli::command()));
     let arguments =
         help::without_unused(terminal::environment::without_empty(command)).try_get_matches();
     let cli = match arguments.and_then(|arguments| Cli::from_arg_matches(&arguments)) {
