@@ -4,6 +4,7 @@
 pub(crate) mod build;
 pub(crate) mod environment;
 pub(crate) mod failure;
+mod json;
 pub(crate) mod log;
 pub(crate) mod output;
 pub(crate) mod paths;
@@ -11,4 +12,5 @@ pub(crate) mod progress;
 pub(crate) mod queued;
 pub(crate) mod replacement;
 pub(crate) mod signals;
+mod table;
 pub(crate) mod value;

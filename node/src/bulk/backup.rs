@@ -190,7 +190,7 @@ async fn export(
     for content in &chain.keyspaces {
         let mut records = MergedRecords::start(&repository, content, scratch_dir()?);
         while let Some(batch) = records.next().await? {
-            String::from_utf8_lossy(&batch).lines().try_for_each(|line| out.line(line))?;
+            String::from_utf8_lossy(&batch).lines().try_for_each(|line| out.json(line))?;
         }
     }
     out.flush()?;

@@ -83,7 +83,7 @@ async fn keys(scan: Scan, out: &mut Output) -> Result<(), Failure> {
         if out.is_json() {
             record::lines(&row.collection, &row.key, &View::Absent)?
                 .iter()
-                .try_for_each(|line| out.line(line))?;
+                .try_for_each(|line| out.json(line))?;
         } else {
             out.line(encode_part(&row.key))?;
         }

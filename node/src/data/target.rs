@@ -160,7 +160,7 @@ impl Target {
         }
         views.iter().try_for_each(|view| {
             if let View::Map(_) = view {
-                out.line(plain_document(&self.address.to_string(), view))
+                out.json(&plain_document(&self.address.to_string(), view))
             } else {
                 print_view(view, out)
             }
@@ -185,7 +185,7 @@ pub(crate) fn print_view(view: &View, out: &mut Output) -> Result<(), Failure> {
         }
         note(format_args!("note: {} siblings; `shoal put` replaces them all", values.len()));
     }
-    out.line(plain_view(view))
+    plain_view(view).split('\n').try_for_each(|line| out.json(line))
 }
 
 /// Prints the result of a write as JSON; without `--json`, success prints nothing.
@@ -239,7 +239,12 @@ fn print_value(value: &Value, out: &mut Output) -> Result<(), Failure> {
         .hint("redirect standard output, or use --json"));
     }
     if out.is_terminal() {
-        return out.line(String::from_utf8_lossy(&value.bytes));
+        let text = String::from_utf8_lossy(&value.bytes);
+        return if value.content_type == ContentType::Json {
+            out.json(&text)
+        } else {
+            out.line(text)
+        };
     }
     out.bytes(&value.bytes)?;
     if is_line { out.bytes(b"\n") } else { Ok(()) }

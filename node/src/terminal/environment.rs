@@ -13,6 +13,11 @@ pub(crate) fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
+/// Returns whether a terminal may get colours. Source: <https://no-color.org>.
+pub(crate) fn allows_colour() -> bool {
+    variable("NO_COLOR").is_none() && variable("TERM").is_none_or(|name| name != "dumb")
+}
+
 /// Removes the defaults that come from empty variables.
 pub(crate) fn without_empty(command: Command) -> Command {
     let is_empty =

@@ -38,7 +38,7 @@ pub(crate) fn begin(filter: EnvFilter, format: LogFormat) {
     match format {
         LogFormat::Text => log
             .fmt_fields(OneLine)
-            .with_ansi(std::io::stderr().is_terminal())
+            .with_ansi(std::io::stderr().is_terminal() && super::environment::allows_colour())
             .finish()
             .with(limit)
             .init(),

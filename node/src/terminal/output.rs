@@ -1,30 +1,42 @@
 //! The output of a command: data on standard output, notes on standard error.
 //!
-//! Invariant: a missing reader causes no panic. On standard output it is an error that ends the
-//! command; on standard error it is ignored.
+//! A terminal gets JSON that is indented and coloured. A pipe or a file gets the data as it is.
+//!
+//! Invariants:
+//! - A missing reader causes no panic. On standard output it is an error that ends the command; on
+//!   standard error it is ignored.
+//! - The only escape sequences that reach a terminal are the colours that this module adds. Stored
+//!   data can contain others, to hide or fake lines or to set the clipboard. So every method
+//!   escapes control characters first, and adds colours afterwards.
 
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Write};
 
+use clap::builder::styling::Style;
+use console::{Term, measure_text_width};
 use serde::Serialize;
-use shoal_protocol::access::is_formatting;
 
+use super::environment::allows_colour;
 use super::failure::Failure;
+use super::json::JsonLayout;
 use super::log::escaped;
-use super::queued;
+use super::{queued, table};
 
 /// Standard output.
 pub(crate) struct Output {
     json: bool,
     is_terminal: bool,
+    is_coloured: bool,
     stdout: BufWriter<Box<dyn Write + Send>>,
 }
 
 impl Output {
     pub(crate) fn new(json: bool) -> Self {
+        let is_terminal = io::stdout().is_terminal();
         Self {
             json,
-            is_terminal: io::stdout().is_terminal(),
+            is_terminal,
+            is_coloured: is_terminal && allows_colour(),
             stdout: BufWriter::new(Box::new(io::stdout())),
         }
     }
@@ -46,8 +58,7 @@ impl Output {
         self.is_terminal
     }
 
-    /// Prints one or more lines. On a terminal, control characters are escaped: values can contain
-    /// them to hide or fake other lines.
+    /// Prints one or more lines.
     pub(crate) fn line(&mut self, line: impl fmt::Display) -> Result<(), Failure> {
         if !self.is_terminal() {
             return Ok(writeln!(self.stdout, "{line}")?);
@@ -55,33 +66,73 @@ impl Output {
         Ok(writeln!(self.stdout, "{}", escape_controls(&line.to_string()))?)
     }
 
+    /// Prints bytes without a line end. A terminal gets them as text.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        Ok(self.stdout.write_all(bytes)?)
+        if !self.is_terminal() {
+            return Ok(self.stdout.write_all(bytes)?);
+        }
+        Ok(self.stdout.write_all(escape_controls(&String::from_utf8_lossy(bytes)).as_bytes())?)
     }
 
-    /// Prints a JSON document on its own line. On a terminal, all control characters are escaped.
+    /// Prints a JSON document: on its own line, or indented on a terminal.
     pub(crate) fn document(&mut self, document: &impl Serialize) -> Result<(), Failure> {
         if self.is_terminal() {
-            let text = serde_json::to_string(document).map_err(io::Error::from)?;
-            return Ok(writeln!(self.stdout, "{}", escape_controls_in_json(&text))?);
+            return self.json(&serde_json::to_string(document).map_err(io::Error::from)?);
         }
         serde_json::to_writer(&mut self.stdout, document).map_err(io::Error::from)?;
         Ok(self.stdout.write_all(b"\n")?)
     }
 
+    /// Prints the text of a JSON document in the same way. Text that is not JSON is a plain line.
+    pub(crate) fn json(&mut self, text: &str) -> Result<(), Failure> {
+        match self.laid_out(text, true) {
+            Some(shown) => Ok(writeln!(self.stdout, "{shown}")?),
+            None => self.line(text),
+        }
+    }
+
+    /// Prints the name of a row, a tab, and its value. On a terminal, JSON stays on that line if it
+    /// fits, so that a list of small values is still a list.
+    pub(crate) fn row(&mut self, name: &str, value: &str) -> Result<(), Failure> {
+        let is_too_wide = self.is_terminal()
+            && (measure_text_width(name) + 1).next_multiple_of(TAB_WIDTH)
+                + measure_text_width(value)
+                > screen_width();
+        match self.laid_out(value, is_too_wide) {
+            Some(shown) => Ok(writeln!(self.stdout, "{}\t{shown}", escaped(name))?),
+            None => self.line(format_args!("{name}\t{value}")),
+        }
+    }
+
+    /// Returns JSON as a terminal shows it; `None` for other text, and without a terminal.
+    fn laid_out(&self, text: &str, is_indented: bool) -> Option<String> {
+        let layout = JsonLayout { is_indented, is_coloured: self.is_coloured };
+        if self.is_terminal() { layout.apply(text) } else { None }
+    }
+
     /// Prints a table; the first row holds the column heads. Control characters in cells are
     /// escaped.
     pub(crate) fn table(&mut self, rows: &[Vec<String>]) -> Result<(), Failure> {
-        let rows: Vec<Vec<String>> =
-            rows.iter().map(|row| row.iter().map(|cell| escaped(cell)).collect()).collect();
-        let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-        let width = |column: usize| {
-            rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max()
-        };
-        let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
-        for row in &rows {
-            let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-            self.line(cells.collect::<Vec<_>>().join("  ").trim_end())?;
+        self.escaped_table(&escape_cells(rows))
+    }
+
+    /// Prints a table that is cut to the width of the terminal, if there is one. Returns the number
+    /// of columns that had no room.
+    pub(crate) fn fitted_table(&mut self, rows: &[Vec<String>]) -> Result<usize, Failure> {
+        let mut rows = escape_cells(rows);
+        let left_out = if self.is_terminal() { table::fit(&mut rows, screen_width()) } else { 0 };
+        self.escaped_table(&rows)?;
+        Ok(left_out)
+    }
+
+    fn escaped_table(&mut self, rows: &[Vec<String>]) -> Result<(), Failure> {
+        // A script that cuts columns out of the lines counts characters, whatever their width.
+        let width_of: fn(&str) -> usize =
+            if self.is_terminal() { measure_text_width } else { |cell| cell.chars().count() };
+        for (index, line) in table::lines(rows, width_of).iter().enumerate() {
+            let is_bold = index == 0 && self.is_coloured;
+            let style = if is_bold { Style::new().bold() } else { Style::new() };
+            writeln!(self.stdout, "{style}{line}{style:#}")?;
         }
         Ok(())
     }
@@ -97,7 +148,7 @@ impl Output {
 }
 
 /// Escapes all control characters except line ends and tabs.
-fn escape_controls(text: &str) -> String {
+pub(crate) fn escape_controls(text: &str) -> String {
     text.split_inclusive(['\n', '\t'])
         .map(|part| {
             let end = part.len() - usize::from(part.ends_with(['\n', '\t']));
@@ -106,13 +157,14 @@ fn escape_controls(text: &str) -> String {
         .collect()
 }
 
-/// Escapes the control characters that JSON allows in strings. Between the values of stored JSON,
-/// white space stays.
-fn escape_controls_in_json(text: &str) -> String {
-    let is_harmful = |c: char| is_formatting(c) && !c.is_ascii_whitespace();
-    text.chars()
-        .map(|c| if is_harmful(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() })
-        .collect()
+fn escape_cells(rows: &[Vec<String>]) -> Vec<Vec<String>> {
+    rows.iter().map(|row| row.iter().map(|cell| escaped(cell)).collect()).collect()
+}
+
+/// Returns the columns of the terminal at this moment, or 80 if it does not tell.
+fn screen_width() -> usize {
+    let (_, columns) = Term::stdout().size();
+    columns.into()
 }
 
 /// Prints a note on standard error. Control characters are escaped, because a note can quote what a
@@ -149,6 +201,9 @@ pub(crate) fn excerpt(text: &str, chars_max: usize) -> String {
     if line.len() < text.len() { format!("{line}...") } else { line }
 }
 
+/// The columns between the tab stops of a terminal.
+const TAB_WIDTH: usize = 8;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -159,14 +214,6 @@ mod tests {
             escape_controls("a\tb\n\u{1b}[2J\u{9b}1m\r\n"),
             "a\tb\n\\u{1b}[2J\\u{9b}1m\\r\n"
         );
-    }
-
-    #[test]
-    fn json_for_a_terminal_has_no_control_characters_and_the_same_value() {
-        let text = "ö\u{9b}2J\u{202e}\u{7f}\n";
-        let shown = escape_controls_in_json(&serde_json::to_string(text).unwrap());
-        assert!(!shown.contains(is_formatting), "{shown:?}");
-        assert_eq!(serde_json::from_str::<String>(&shown).unwrap(), text);
     }
 
     #[test]

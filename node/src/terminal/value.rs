@@ -14,6 +14,7 @@ use shoal_protocol::object::{ContentType, Value, View};
 use shoal_server::json::minify;
 use shoal_server::json::reports::{element_json, plain};
 use shoal_server::os::private_files::refuse_url;
+use time::OffsetDateTime;
 
 use super::failure::Failure;
 use super::output::note;
@@ -117,6 +118,16 @@ pub(crate) fn json_object(bytes: &[u8]) -> Result<Box<RawValue>, Failure> {
     let text =
         text.ok_or_else(|| Failure::usage(r#"expected a JSON object, such as '{"done":true}'"#))?;
     RawValue::from_string(json(text, "")?).map_err(Failure::usage)
+}
+
+/// Formats milliseconds since 1970 as JavaScript does in JSON, so that the texts sort by time;
+/// `None` if the year does not have four digits.
+pub(crate) fn iso_time(ms: i64) -> Option<String> {
+    let at = OffsetDateTime::from_unix_timestamp(ms.div_euclid(1_000))
+        .ok()
+        .filter(|at| (0..=9_999).contains(&at.year()))?;
+    let (hour, minute, second) = at.to_hms();
+    Some(format!("{}T{hour:02}:{minute:02}:{second:02}.{:03}Z", at.date(), ms.rem_euclid(1_000)))
 }
 
 /// Formats content as one line of JSON, and notes the siblings that this hides.

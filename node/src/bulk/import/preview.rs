@@ -51,7 +51,7 @@ pub(super) fn run(
                     let collection = record.collection.unwrap_or_default();
                     record::saved_lines(&collection, &record.key, &record.view, record.lifetime)?
                         .iter()
-                        .try_for_each(|line| out.line(line))?;
+                        .try_for_each(|line| out.json(line))?;
                 }
             }
             Err(reason) => {

@@ -78,7 +78,7 @@ fn print(
             &view,
             object.document_lifetime(conflict, wall),
         )? {
-            out.line(line)?;
+            out.json(&line)?;
         }
     }
     Ok(())

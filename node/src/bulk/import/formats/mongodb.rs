@@ -9,9 +9,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use time::{Date, Month, OffsetDateTime};
+use time::{Date, Month};
 
 use super::columns::{ObjectMembers, member};
+use crate::terminal::value::iso_time;
 
 /// Returns whether a row may have typed values, and has the `_id` of every document of MongoDB.
 pub(super) fn recognizes(row: &str) -> bool {
@@ -131,15 +132,7 @@ fn date_ms(json: &str) -> Option<i64> {
 
 /// Returns a date as JavaScript writes it in JSON; `None` if its year does not have four digits.
 fn date_json(ms: i64) -> Option<String> {
-    let at = OffsetDateTime::from_unix_timestamp(ms.div_euclid(1_000))
-        .ok()
-        .filter(|at| (0..=9_999).contains(&at.year()))?;
-    let (hour, minute, second) = at.to_hms();
-    Some(format!(
-        "\"{}T{hour:02}:{minute:02}:{second:02}.{:03}Z\"",
-        at.date(),
-        ms.rem_euclid(1_000)
-    ))
+    iso_time(ms).map(|time| format!("\"{time}\""))
 }
 
 /// More than the 100 levels that MongoDB allows.
