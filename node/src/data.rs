@@ -1,16 +1,19 @@
 //! Commands that read, write, query and watch keys.
 
 pub(crate) mod clear;
+pub(crate) mod columns;
 pub(crate) mod conditional;
 pub(crate) mod file;
-mod filter;
+pub(crate) mod filter;
 pub(crate) mod group;
 pub(crate) mod index;
 pub(crate) mod keys;
 pub(crate) mod lock;
 pub(crate) mod ls;
 pub(crate) mod patch;
+pub(crate) mod plain;
 pub(crate) mod rows;
+mod table;
 pub(crate) mod target;
 pub(crate) mod transaction;
 pub(crate) mod typed;

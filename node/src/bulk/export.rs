@@ -1,92 +1,118 @@
-//! `shoal export`: prints every record of a keyspace as NDJSON.
+//! `shoal export`: prints a keyspace, a collection or the rows of a query.
 //!
-//! The records come partition by partition, sorted by collection and key within each; this works
-//! for both layouts. Each key is consistent, but the export as a whole is not a snapshot. An export
-//! into a file can be resumed: until it is complete, a second file stores the place where it
-//! continues.
+//! A row becomes a record, which has all that `import` needs to write it again, or a plain
+//! document, or a line of CSV. Each key is consistent, but the export as a whole is not a snapshot.
+//! An export into a file can be resumed: until it is complete, a second file stores the place where
+//! it continues.
 //! Invariant: only a complete export replaces an existing file.
 
+mod csv;
+mod source;
+
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
+use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use shoal_client::{Error, Keyspace, View};
-use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::id::PARTITIONS_COUNT;
+use shoal_client::{FieldPath, Keyspace, KeyspaceLayout, Row, View};
 use shoal_server::json::record;
-use shoal_server::json::reports::is_weak;
 use shoal_server::os::private_files;
 
-use super::whole_scan::{WholeScan, name_of};
-use crate::cluster::keyspace::name;
+use self::csv::CsvLayout;
+use self::source::{ExportPlace, ExportSource};
+use super::whole_scan::name_of;
 use crate::connection::Connect;
+use crate::data::columns::FieldColumns;
+use crate::data::filter::FilterArgs;
+use crate::data::index::{PathList, note_spaces};
+use crate::data::plain::PlainRow;
+use crate::data::rows::RowsArgs;
 use crate::terminal::failure::{Failure, INCOMPLETE};
-use crate::terminal::output::{Output, note, plural, plural_as};
+use crate::terminal::output::{Output, escape_controls, note, plural, plural_as};
 use crate::terminal::progress;
 use crate::terminal::replacement::Replacement;
 
-/// Print every record of a keyspace as NDJSON.
+/// Print a keyspace, a collection or the rows of a query as NDJSON or CSV.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The keyspace to export.
-    #[arg(value_parser = name)]
-    keyspace: KeyspaceName,
-    /// Write to this file, which is replaced only by a complete export. An interrupted export of
-    /// the same keyspace continues.
+    /// Print plain documents, each with its key and the time of its last write [default: records
+    /// with types, which `shoal import` reads back].
+    #[arg(long, group = "form")]
+    plain: bool,
+    /// Print CSV with a header: the key, the time of its last write, and a column for each field.
+    /// Without --select, the rows are read twice, first to find the columns.
+    #[arg(long, group = "form")]
+    csv: bool,
+    /// With --plain or --csv, print only these fields, as in title,customer.city. Can be repeated.
+    #[arg(long, value_name = "PATH[,PATH...]", value_parser = FieldPath::parse_list, requires = "form")]
+    select: Vec<PathList>,
+    /// Write to this file, which is replaced only by a complete export. An interrupted export with
+    /// the same options continues.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Replies to wait for [default: the keyspace's].
-    #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
-    r: Option<u8>,
+    #[command(flatten)]
+    filter: FilterArgs,
+    #[command(flatten)]
+    rows: RowsArgs,
 }
 
-/// The place where an interrupted export continues.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// What an export has done, and the place where it continues after an interruption.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct ExportState {
-    /// The keyspace's id. A keyspace that is dropped and created again gets another id.
-    keyspace: String,
-    partition: u16,
-    /// Empty at the beginning of the partition.
-    cursor: String,
+    /// The keyspace's id, and the options that choose the rows and their form. A keyspace that is
+    /// dropped and created again gets another id.
+    subject: String,
+    place: ExportPlace,
+    /// The columns of CSV, once its header is written.
+    csv: Option<CsvLayout>,
     /// Length of the valid part of the file in bytes.
     bytes: u64,
     records: u64,
+    /// Keys with values of several types, each of which has a record.
     conflicts: u64,
-    complete: bool,
+    /// Rows of CSV that show one of several concurrent values.
+    with_siblings: u64,
+    /// Rows of CSV with a field that is newer than the header.
+    with_new_fields: u64,
+    /// Whether a row was too large to be read.
+    lacks_rows: bool,
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let client = connect.open().await?;
-    let keyspace = client.keyspace(args.keyspace.as_str()).await?;
+    if args.csv && out.is_json() && args.output.is_none() {
+        return Err(Failure::usage("give either --csv or --json, or write the CSV to --output"));
+    }
+    note_spaces(&args.select.concat());
+    let keyspace = args.rows.keyspace(&connect.open().await?).await?;
     let state = match &args.output {
         Some(path) => copy_to_path(&args, &keyspace, path).await?,
-        None => copy(&args, &keyspace, ExportState::of(&keyspace), out).await?,
+        None => {
+            let mut target = PrintingSink { out, is_json: !args.csv };
+            copy(&args, &keyspace, ExportState::default(), &mut target).await?
+        }
     };
 
-    let is_weak = is_weak(args.r, keyspace.info().spec.class);
+    let is_weak = args.rows.is_weak(&keyspace);
     if args.output.is_some() && out.is_json() {
-        let is_complete = state.complete && !is_weak;
+        let is_complete = !state.lacks_rows && !is_weak;
         out.document(
             &json!({ "records": state.records, "bytes": state.bytes, "complete": is_complete }),
         )?;
     }
     out.flush()?;
-    note(format_args!("exported {} of {}", plural(state.records, "record"), args.keyspace));
+    note(format_args!("exported {} of {}", plural(state.records, "record"), args.rows.address()));
 
     if is_weak {
         note("note: --r is lower than the keyspace requires; the newest records may be missing");
     }
-    if state.conflicts > 0 {
-        let hold = plural_as(state.conflicts, "key holds", "keys hold");
-        note(format_args!("note: {hold} values of several types; each type has its own line"));
-    }
+    state.note_unusual_rows();
 
-    if state.complete {
-        Ok(())
-    } else {
+    if state.lacks_rows {
         Err(Failure::new(INCOMPLETE, "an object is too large to be read; its records are missing"))
+    } else {
+        Ok(())
     }
 }
 
@@ -97,7 +123,7 @@ async fn copy_to_path(
 ) -> Result<ExportState, Failure> {
     let fail = |error| Failure::file(path, &error);
     let mut target = FileSink::open(path).map_err(fail)?;
-    let state = target.resume(ExportState::of(keyspace)).map_err(fail)?;
+    let state = target.resume(ExportState::of(args, keyspace)).map_err(fail)?;
     let state = copy(args, keyspace, state, &mut target).await?;
     target.finish(&state).map_err(fail)?;
     Ok(state)
@@ -113,6 +139,7 @@ fn note_left_out(collection: &[u8], key: &[u8]) {
 
 /// The destination of the lines.
 trait ExportSink {
+    fn is_terminal(&self) -> bool;
     fn line(&mut self, line: &str) -> Result<(), Failure>;
     /// Called after each page, when everything up to `state` was written.
     fn page(&mut self, state: &ExportState) -> Result<(), Failure>;
@@ -124,46 +151,45 @@ async fn copy(
     mut state: ExportState,
     target: &mut impl ExportSink,
 ) -> Result<ExportState, Failure> {
-    let scan_from = |partition, cursor| {
-        let mut rows = keyspace.scan_partition(partition);
-        if let Some(r) = args.r {
-            rows = rows.r(r);
-        }
-        let mut scan = WholeScan::new(rows, cursor);
-        scan.can_list = !keyspace.info().spec.kind.has_votes();
-        scan
-    };
-    let cursor = (!state.cursor.is_empty())
-        .then(|| state.cursor.parse())
-        .transpose()
-        .map_err(Error::Request)?;
-    let mut scan = scan_from(state.partition, cursor);
+    let source = ExportSource::new(args, keyspace)?;
+    let selected = args.select.concat();
 
-    let bar = progress::bytes(None);
-    while state.partition < PARTITIONS_COUNT {
-        let page = scan.page().await?;
-        for row in scan.saved(page.rows) {
+    // An export that continues has its header already.
+    if args.csv && state.csv.is_none() {
+        let columns = if selected.is_empty() {
+            find_columns(&source).await?
+        } else {
+            FieldColumns::selected(&selected)
+        };
+        let has_collection = keyspace.info().spec.layout == KeyspaceLayout::Collection
+            && !args.rows.is_one_collection();
+        let header = state.csv.insert(CsvLayout { has_collection, columns }).header();
+        state.write(&header, target)?;
+    }
+
+    // On a terminal, a bar would be drawn between the rows.
+    let bar = if target.is_terminal() { ProgressBar::hidden() } else { progress::bytes(None) };
+    let mut pages = source.pages_from(state.place.clone());
+    while let Some(page) = pages.next().await? {
+        for row in pages.decode(page.rows) {
             let row = row?;
-            let view = row.view.unwrap_or(View::Absent);
-            state.conflicts += u64::from(matches!(view, View::Conflict(_)));
             state.records += 1;
-            for line in record::saved_lines(&row.collection, &row.key, &view, row.lifetime)? {
-                target.line(&line)?;
-                state.bytes += line.len() as u64 + 1;
+            if args.plain {
+                state.write(&PlainRow::of(&row)?.select(&selected)?.line()?, target)?;
+            } else if args.csv {
+                state.write_csv(&row, selected.is_empty(), target)?;
+            } else {
+                state.write_records(row, target)?;
             }
         }
 
         if let Some((collection, key)) = &page.left_out {
             note_left_out(collection, key);
         }
-        state.complete &= page.complete;
+        state.lacks_rows |= !page.complete;
+        state.place = pages.place.clone();
         bar.set_position(state.bytes);
         bar.set_message(plural(state.records, "record"));
-        state.cursor = page.cursor.as_ref().map_or_else(String::new, ToString::to_string);
-        if page.cursor.is_none() {
-            state.partition += 1;
-            scan = scan_from(state.partition, None);
-        }
         target.page(&state)?;
     }
 
@@ -171,28 +197,103 @@ async fn copy(
     Ok(state)
 }
 
+/// Reads all rows to find their top-level fields. The first rows would not do, because documents
+/// have no schema, and a rare field would be lost.
+async fn find_columns(source: &ExportSource) -> Result<FieldColumns, Failure> {
+    let bar = progress::message();
+    let mut columns = FieldColumns::default();
+    let mut rows_count = 0_u64;
+    let mut pages = source.pages_from(ExportPlace::default());
+    while let Some(page) = pages.next().await? {
+        for row in pages.decode(page.rows) {
+            if let Some(document) = row?.view.as_ref().and_then(shoal_client::value::plain) {
+                columns.add(&document.json);
+                rows_count += 1;
+            }
+            if columns.count() > FOUND_COLUMNS_MAX {
+                let problem =
+                    format!("the rows have more than {FOUND_COLUMNS_MAX} different fields");
+                return Err(
+                    Failure::usage(problem).hint("choose some with --select, or use --plain")
+                );
+            }
+        }
+        bar.set_message(format!("finding the columns: {}", plural(rows_count, "row")));
+    }
+    bar.finish_and_clear();
+    Ok(columns)
+}
+
 impl ExportState {
-    fn of(keyspace: &Keyspace) -> Self {
-        let keyspace = keyspace.info().id.to_string();
-        Self {
-            keyspace,
-            partition: 0,
-            cursor: String::new(),
-            bytes: 0,
-            records: 0,
-            conflicts: 0,
-            complete: true,
+    fn of(args: &Args, keyspace: &Keyspace) -> Self {
+        let Args { plain, csv, select, output: _, filter, rows } = args;
+        let id = keyspace.info().id;
+        let subject = format!("{id} {plain} {csv} {select:?} {filter:?} {rows:?}");
+        Self { subject, ..Self::default() }
+    }
+
+    fn write(&mut self, line: &str, target: &mut impl ExportSink) -> Result<(), Failure> {
+        self.bytes += line.len() as u64 + 1;
+        target.line(line)
+    }
+
+    fn write_records(&mut self, row: Row, target: &mut impl ExportSink) -> Result<(), Failure> {
+        let view = row.view.unwrap_or(View::Absent);
+        self.conflicts += u64::from(matches!(view, View::Conflict(_)));
+        for line in record::saved_lines(&row.collection, &row.key, &view, row.lifetime)? {
+            self.write(&line, target)?;
+        }
+        Ok(())
+    }
+
+    fn write_csv(
+        &mut self,
+        row: &Row,
+        wants_all_fields: bool,
+        target: &mut impl ExportSink,
+    ) -> Result<(), Failure> {
+        let document = row.view.as_ref().and_then(shoal_client::value::plain);
+        let (Some(csv), Some(document)) = (&self.csv, document) else { return Ok(()) };
+        self.with_siblings += u64::from(!document.conflicts.is_empty());
+        self.with_new_fields += u64::from(wants_all_fields && !csv.columns.cover(&document.json));
+        self.write(&csv.line(row, &document.json)?, target)
+    }
+
+    fn note_unusual_rows(&self) {
+        if self.conflicts > 0 {
+            let hold = plural_as(self.conflicts, "key holds", "keys hold");
+            note(format_args!("note: {hold} values of several types; each type has its own line"));
+        }
+        if self.with_siblings > 0 {
+            let have = plural_as(self.with_siblings, "row has", "rows have");
+            note(format_args!(
+                "note: {have} siblings, of which a cell shows one; --plain lists all"
+            ));
+        }
+        if self.with_new_fields > 0 {
+            let have = plural_as(self.with_new_fields, "row has", "rows have");
+            note(format_args!("note: {have} fields that are newer than the header, and left out"));
         }
     }
 }
 
-impl ExportSink for Output {
+/// Standard output.
+struct PrintingSink<'a> {
+    out: &'a mut Output,
+    is_json: bool,
+}
+
+impl ExportSink for PrintingSink<'_> {
+    fn is_terminal(&self) -> bool {
+        self.out.is_terminal()
+    }
+
     fn line(&mut self, line: &str) -> Result<(), Failure> {
-        Self::line(self, line)
+        if self.is_json { self.out.json(line) } else { self.out.line(line) }
     }
 
     fn page(&mut self, _state: &ExportState) -> Result<(), Failure> {
-        self.flush()
+        self.out.flush()
     }
 }
 
@@ -200,6 +301,7 @@ impl ExportSink for Output {
 struct FileSink {
     path: PathBuf,
     file: BufWriter<File>,
+    is_terminal: bool,
     /// `None` for a pipe or a device, which cannot be resumed.
     replacement: Option<Replacement>,
     /// Length of the file in bytes when the state was last saved.
@@ -213,17 +315,24 @@ impl FileSink {
             Some(replacement) => replacement.file.try_clone()?,
             None => private_files::options().append(true).open(path)?,
         };
-        Ok(Self { path: path.to_owned(), file: BufWriter::new(file), replacement, saved: 0 })
+        let is_terminal = file.is_terminal();
+        Ok(Self {
+            path: path.to_owned(),
+            file: BufWriter::new(file),
+            is_terminal,
+            replacement,
+            saved: 0,
+        })
     }
 
-    /// Returns the state of an interrupted export of the same keyspace, or else `start`. Cuts the
+    /// Returns the state of an interrupted export with the same subject, or else `start`. Cuts the
     /// file to that state.
     fn resume(&mut self, start: ExportState) -> io::Result<ExportState> {
         let Some(replacement) = &self.replacement else { return Ok(start) };
         let length = replacement.file.metadata()?.len();
         let stored = std::fs::read(state_path(replacement)).unwrap_or_default();
         let state = match serde_json::from_slice::<ExportState>(&stored) {
-            Ok(state) if state.keyspace == start.keyspace && state.bytes <= length => {
+            Ok(state) if state.subject == start.subject && state.bytes <= length => {
                 note(format_args!("note: continuing after {}", plural(state.records, "record")));
                 state
             }
@@ -237,7 +346,7 @@ impl FileSink {
     fn save(&mut self, state: &ExportState) -> io::Result<()> {
         self.file.flush()?;
         // An export that continued after an incomplete page could never succeed.
-        let is_due = state.complete && state.bytes >= self.saved + SAVE_EVERY_BYTES;
+        let is_due = !state.lacks_rows && state.bytes >= self.saved + SAVE_EVERY_BYTES;
         let Some(replacement) = self.replacement.as_ref().filter(|_| is_due) else { return Ok(()) };
         self.saved = state.bytes;
         replacement.file.sync_data()?;
@@ -248,7 +357,7 @@ impl FileSink {
         self.file.flush()?;
         let Some(replacement) = &self.replacement else { return Ok(()) };
         remove_state(replacement)?;
-        if state.complete {
+        if !state.lacks_rows {
             return replacement.commit();
         }
         let path = self.path.display();
@@ -259,7 +368,13 @@ impl FileSink {
 }
 
 impl ExportSink for FileSink {
+    fn is_terminal(&self) -> bool {
+        self.is_terminal
+    }
+
     fn line(&mut self, line: &str) -> Result<(), Failure> {
+        // `--output` can name a terminal, as in `/dev/stdout`.
+        let line = if self.is_terminal { &escape_controls(line) } else { line };
         let written =
             self.file.write_all(line.as_bytes()).and_then(|()| self.file.write_all(b"\n"));
         written.map_err(|error| Failure::file(&self.path, &error))
@@ -281,6 +396,9 @@ fn remove_state(replacement: &Replacement) -> io::Result<()> {
     }
 }
 
+/// More columns than this are rarely meant: the names of the fields are then data, such as ids.
+/// PostgreSQL's tables have at most 1,600.
+const FOUND_COLUMNS_MAX: usize = 1_000;
 /// The most bytes that an interruption can lose.
 const SAVE_EVERY_BYTES: u64 = 4 << 20;
 
@@ -293,14 +411,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("dump");
         std::fs::write(&path, "old").unwrap();
-        let state = |bytes, complete| ExportState {
-            keyspace: "k".into(),
-            partition: 0,
-            cursor: String::new(),
+        let state = |bytes, is_complete: bool| ExportState {
             bytes,
-            records: 0,
-            conflicts: 0,
-            complete,
+            lacks_rows: !is_complete,
+            ..ExportState::default()
         };
         let write = |continues_at, line: &str| {
             let mut sink = FileSink::open(&path).unwrap();

@@ -1,4 +1,5 @@
-//! The scan of a whole partition, for an export or a backup.
+//! The scan of a whole partition, for an export or a backup. An export also reads a collection or
+//! a query in this way.
 //!
 //! Saving a row takes longer than writing it. So a writer that keeps adding keys ahead of the
 //! cursor could keep the scan from ever ending. Keys that are newer than the scan need not be
@@ -25,6 +26,8 @@ pub(crate) struct WholeScan {
     /// False in a consistent keyspace, where a listing reads each key and is no faster than the
     /// scan.
     pub(crate) can_list: bool,
+    /// True for the scan of a collection, whose cursor cannot name another one.
+    pub(crate) is_one_collection: bool,
     /// Pages read since the last listing.
     pages_count: usize,
     listing: Option<Listing>,
@@ -53,6 +56,7 @@ impl WholeScan {
             backward: scan.clone().reverse().keys_only().page_rows(1),
             scan: cursor.into_iter().fold(scan, Scan::cursor),
             can_list: false,
+            is_one_collection: false,
             pages_count: 0,
             listing: None,
             collection_end: None,
@@ -71,7 +75,9 @@ impl WholeScan {
         let mut page = self.scan.encoded_page().await?;
         self.pages_count += 1;
         self.end_partition(&mut page).await?;
-        self.end_collection(&mut page).await?;
+        if !self.is_one_collection {
+            self.end_collection(&mut page).await?;
+        }
         if let Some(listing) = &self.listing {
             page.rows.retain(|row| !listing.is_newer(row));
         }
@@ -131,7 +137,8 @@ async fn last_key(backward: &Scan) -> Result<Option<(Bytes, Bytes)>, Error> {
     Ok(row.or_else(|| bound_of(&last.cursor?)).filter(|_| last.complete))
 }
 
-/// Returns the collection and the key at which an ascending scan continues.
+/// Returns the collection and the key at which an ascending scan continues; `None` for a query in
+/// the order of a field, which no key can end.
 fn bound_of(cursor: &Cursor) -> Option<(Bytes, Bytes)> {
     codec::decode(&cursor.0).ok()
 }
@@ -215,6 +222,16 @@ mod tests {
             object: Bytes::new(),
             context: None,
         }
+    }
+
+    #[test]
+    fn the_cursor_of_a_query_that_is_sorted_by_a_field_is_no_bound_of_keys() {
+        let cursor = |parts: &[&'static str]| {
+            let parts: Vec<Bytes> = parts.iter().copied().map(Bytes::from).collect();
+            Cursor(codec::encode(&parts).freeze())
+        };
+        assert_eq!(bound_of(&cursor(&["a", "1"])), Some(("a".into(), "1".into())));
+        assert_eq!(bound_of(&cursor(&["a", "1", "term", "due"])), None);
     }
 
     #[test]

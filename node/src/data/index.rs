@@ -60,10 +60,10 @@ pub(crate) struct IndexArgs {
 }
 
 /// The paths in one argument. Clap would take a plain `Vec` for several arguments.
-pub(super) type PathList = Vec<FieldPath>;
+pub(crate) type PathList = Vec<FieldPath>;
 
 /// Warns of a list such as `a, b`. Names are literal, so its second field is not `b`.
-pub(super) fn note_spaces(paths: &[FieldPath]) {
+pub(crate) fn note_spaces(paths: &[FieldPath]) {
     for path in paths.iter().filter(|path| path.to_string().starts_with(' ')) {
         note(format_args!(
             "note: the field `{path}` begins with a space; separate fields by commas alone"

@@ -5,7 +5,7 @@ use std::io;
 use futures_util::StreamExt;
 use serde_json::value::RawValue;
 use shoal_client::{
-    Aggregate, AggregateFunction, Aggregates, Client, Cursor, FieldPath, Row, Rows, Scan,
+    Aggregate, AggregateFunction, Aggregates, Client, Cursor, FieldPath, Keyspace, Row, Rows, Scan,
     SelectedRow, View,
 };
 use shoal_protocol::address::{decode_part, encode_part};
@@ -15,6 +15,7 @@ use shoal_server::json::reports::{Versioning, is_weak};
 
 use super::filter::FilterArgs;
 use super::index::{PathList, note_spaces};
+use super::table::RowTable;
 use crate::connection::Connect;
 use crate::terminal::failure::{Failure, INCOMPLETE};
 use crate::terminal::output::{Output, note, plural};
@@ -34,6 +35,9 @@ pub(crate) struct ScanArgs {
     /// Print only the keys.
     #[arg(long)]
     keys: bool,
+    /// Print a table with a column for each field. On a terminal, long cells are cut.
+    #[arg(long, conflicts_with = "keys")]
+    table: bool,
     /// Continue after an earlier command for the same rows, which had a --limit and printed this
     /// cursor.
     #[arg(long)]
@@ -96,6 +100,12 @@ pub(crate) struct RowsArgs {
     r: Option<u8>,
 }
 
+/// Prints rows as lines, or as a table.
+struct RowPrinter<'a> {
+    out: &'a mut Output,
+    table: Option<RowTable>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ScanAddress {
     pub(super) keyspace: String,
@@ -108,15 +118,18 @@ pub(crate) async fn scan(
     out: &mut Output,
 ) -> Result<(), Failure> {
     let (scan, is_weak) = args.rows.scan(&connect.open().await?).await?;
-    let print = |row: &Row, view: &View, out: &mut Output| {
-        if out.is_json() {
-            return print_records(row, view, out);
+    let print = |row: &Row, view: &View, printer: &mut RowPrinter<'_>| {
+        if printer.out.is_json() {
+            return print_records(row, view, printer.out);
         }
-        out.line(format_args!(
-            "{}\t{}",
-            args.name(&row.collection, &row.key),
+        let name = args.name(&row.collection, &row.key);
+        // A cell has room for one value, so a table names the siblings in notes.
+        let value = if args.table {
+            plain_document(&name, view)
+        } else {
             plain_view(view).replace('\n', "\t")
-        ))
+        };
+        printer.row(name, value)
     };
     let (rows, _) = args.print(scan, print, out).await?;
     complete(rows.is_complete(), is_weak, out)
@@ -133,30 +146,34 @@ pub(crate) async fn find(
     let paths: PathList = args.select.concat();
     note_spaces(&paths);
     if !paths.is_empty() {
-        let print = |row: &SelectedRow, out: &mut Output| -> Result<(), Failure> {
-            if out.is_json() {
-                return out.document(
+        let print = |row: &SelectedRow, printer: &mut RowPrinter<'_>| {
+            if printer.out.is_json() {
+                return printer.out.document(
                     &FieldsRow::new(&row.collection, &row.key, &row.json)
                         .map_err(io::Error::from)?,
                 );
             }
             let name = args.scan.name(&row.collection, &row.key);
-            out.line(format_args!("{name}\t{}", String::from_utf8_lossy(&row.json)))
+            printer.row(name, String::from_utf8_lossy(&row.json).into_owned())
         };
+        let printer = args.scan.printer(&paths, out)?;
         let mut rows = args.scan.apply(scan).select(paths).rows();
-        let is_empty = print_all(&mut rows, print, out).await?;
+        let is_empty = printer.print_all(&mut rows, print).await?;
         args.note_cost(&rows, is_empty);
         return complete(rows.is_complete(), is_weak, out);
     }
 
-    let print = |row: &Row, view: &View, out: &mut Output| {
-        if out.is_json() {
+    let print = |row: &Row, view: &View, printer: &mut RowPrinter<'_>| {
+        if printer.out.is_json() {
             let document = DocumentRow::new(&row.collection, &row.key, view, None)
                 .expiring(view, row.lifetime);
-            return out.document(&document.versioned(Versioning::new(row.version, row.lease)));
+            return printer
+                .out
+                .document(&document.versioned(Versioning::new(row.version, row.lease)));
         }
         let name = args.scan.name(&row.collection, &row.key);
-        out.line(format_args!("{name}\t{}", plain_document(&name, view)))
+        let value = plain_document(&name, view);
+        printer.row(name, value)
     };
     let (rows, is_empty) = args.scan.print(scan, print, out).await?;
     args.note_cost(&rows, is_empty);
@@ -214,17 +231,29 @@ impl ScanArgs {
     async fn print(
         &self,
         scan: Scan,
-        print: impl Fn(&Row, &View, &mut Output) -> Result<(), Failure>,
+        print: impl Fn(&Row, &View, &mut RowPrinter<'_>) -> Result<(), Failure>,
         out: &mut Output,
     ) -> Result<(Rows, bool), Failure> {
-        let print = |row: &Row, out: &mut Output| match &row.view {
-            Some(view) => print(row, view, out),
-            None if out.is_json() => print_records(row, &View::Absent, out),
-            None => out.line(self.name(&row.collection, &row.key)),
+        let print = |row: &Row, printer: &mut RowPrinter<'_>| match &row.view {
+            Some(view) => print(row, view, printer),
+            None if printer.out.is_json() => print_records(row, &View::Absent, printer.out),
+            None => printer.out.line(self.name(&row.collection, &row.key)),
         };
         let mut rows = self.apply(scan).rows();
-        let is_empty = print_all(&mut rows, print, out).await?;
+        let is_empty = self.printer(&[], out)?.print_all(&mut rows, print).await?;
         Ok((rows, is_empty))
+    }
+
+    fn printer<'a>(
+        &self,
+        selected: &[FieldPath],
+        out: &'a mut Output,
+    ) -> Result<RowPrinter<'a>, Failure> {
+        // clap cannot check this, because `--json` may stand before the command.
+        if self.table && out.is_json() {
+            return Err(Failure::usage("give either --table or --json"));
+        }
+        Ok(RowPrinter { out, table: self.table.then(|| RowTable::new(selected.to_vec())) })
     }
 
     fn apply(&self, mut scan: Scan) -> Scan {
@@ -245,42 +274,67 @@ impl ScanArgs {
 
     /// Returns the address of a row within the scope.
     fn name(&self, collection: &[u8], key: &[u8]) -> String {
-        if (self.rows.scope.collection.is_some() && !self.rows.below) || collection.is_empty() {
+        if self.rows.is_one_collection() || collection.is_empty() {
             return encode_part(key);
         }
         format!("{}/{}", encode_part(collection), encode_part(key))
     }
 }
 
-/// Prints the rows, and the cursor after them. Returns whether there were none.
-async fn print_all<R>(
-    rows: &mut Rows<R>,
-    print: impl Fn(&R, &mut Output) -> Result<(), Failure>,
-    out: &mut Output,
-) -> Result<bool, Failure> {
-    let mut is_empty = true;
-    while let Some(row) = rows.next().await.transpose()? {
-        is_empty = false;
-        print(&row, out)?;
+impl RowPrinter<'_> {
+    /// Prints the rows, and the cursor after them. Returns whether there were none.
+    async fn print_all<R>(
+        mut self,
+        rows: &mut Rows<R>,
+        print: impl Fn(&R, &mut RowPrinter<'_>) -> Result<(), Failure>,
+    ) -> Result<bool, Failure> {
+        let mut is_empty = true;
+        while let Some(row) = rows.next().await.transpose()? {
+            is_empty = false;
+            print(&row, &mut self)?;
+        }
+        if let Some(table) = &mut self.table {
+            table.print(self.out)?;
+        }
+
+        self.out.flush()?;
+        if let Some(cursor) = rows.cursor() {
+            note(format_args!("note: there may be more rows; continue with --cursor {cursor}"));
+        }
+        Ok(is_empty)
     }
 
-    out.flush()?;
-    if let Some(cursor) = rows.cursor() {
-        note(format_args!("note: there may be more rows; continue with --cursor {cursor}"));
+    fn row(&mut self, name: String, value: String) -> Result<(), Failure> {
+        match &mut self.table {
+            Some(table) => table.add(name, value, self.out),
+            None => self.out.row(&name, &value),
+        }
     }
-    Ok(is_empty)
 }
 
 impl RowsArgs {
     /// Prepares the scan, and returns whether `--r` is lower than the keyspace requires.
     pub(crate) async fn scan(&self, client: &Client) -> Result<(Scan, bool), Failure> {
-        let keyspace = client.keyspace(&self.scope.keyspace).await?;
-        let mut scan = match &self.scope.collection {
+        let keyspace = self.keyspace(client).await?;
+        Ok((self.scan_in(&keyspace)?, self.is_weak(&keyspace)))
+    }
+
+    pub(crate) async fn keyspace(&self, client: &Client) -> Result<Keyspace, Failure> {
+        Ok(client.keyspace(&self.scope.keyspace).await?)
+    }
+
+    pub(crate) fn scan_in(&self, keyspace: &Keyspace) -> Result<Scan, Failure> {
+        let scan = match &self.scope.collection {
             Some(root) if self.below => keyspace.collection(root.clone())?.below().scan(),
             Some(collection) => keyspace.collection(collection.clone())?.scan(),
             None if self.below => return Err(lacks_root()),
             None => keyspace.scan(),
         };
+        Ok(self.narrow(scan))
+    }
+
+    /// Gives a scan the range of keys, and the number of replies.
+    pub(crate) fn narrow(&self, mut scan: Scan) -> Scan {
         if let Some(prefix) = &self.prefix {
             scan = scan.prefix(decode_part(prefix));
         }
@@ -290,8 +344,33 @@ impl RowsArgs {
         if let Some(to) = &self.to {
             scan = scan.to(decode_part(to));
         }
-        let is_weak = is_weak(self.r, keyspace.info().spec.class);
-        Ok((self.r.map_or(scan.clone(), |r| scan.r(r)), is_weak))
+        if let Some(r) = self.r {
+            scan = scan.r(r);
+        }
+        scan
+    }
+
+    /// Returns whether `--r` is lower than the keyspace requires.
+    pub(crate) fn is_weak(&self, keyspace: &Keyspace) -> bool {
+        is_weak(self.r, keyspace.info().spec.class)
+    }
+
+    pub(crate) const fn is_whole_keyspace(&self) -> bool {
+        let has_range = self.prefix.is_some() || self.from.is_some() || self.to.is_some();
+        self.scope.collection.is_none() && !self.below && !has_range
+    }
+
+    pub(crate) const fn is_one_collection(&self) -> bool {
+        self.scope.collection.is_some() && !self.below
+    }
+
+    /// Returns the keyspace or the collection as it is written in a command.
+    pub(crate) fn address(&self) -> String {
+        let ScanAddress { keyspace, collection } = &self.scope;
+        match collection {
+            Some(collection) => format!("{keyspace}/{}", encode_part(collection)),
+            None => keyspace.clone(),
+        }
     }
 }
 
@@ -300,7 +379,7 @@ pub(super) fn lacks_root() -> Failure {
 }
 
 fn print_records(row: &Row, view: &View, out: &mut Output) -> Result<(), Failure> {
-    record::lines(&row.collection, &row.key, view)?.iter().try_for_each(|line| out.line(line))
+    record::lines(&row.collection, &row.key, view)?.iter().try_for_each(|line| out.json(line))
 }
 
 /// Reports whether rows may be missing. This is only a note, not an error, if the command asked for

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{ErrorKind, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -19,11 +19,13 @@ use shoal_client::{
     Client, KeyspaceLayout, Row, View, Watch, WatchEvent, WatchFrom, WatchPosition,
 };
 use shoal_protocol::address::{decode_part, encode_part};
+use shoal_protocol::time::WallTime;
 use shoal_server::json::record;
 use shoal_server::os::private_files;
 use tokio::process::Command;
 use tokio::time::{Instant, timeout_at};
 
+use super::plain::PlainRow;
 use super::rows::lacks_root;
 use crate::cluster::keyspace;
 use crate::connection::Connect;
@@ -45,12 +47,17 @@ pub(crate) struct Args {
     /// Include the collections below this one, such as site:1:ada for site:1.
     #[arg(long)]
     below: bool,
+    /// Print JSON with plain documents, each with its key and the time of the change [default for
+    /// JSON: records with types].
+    #[arg(long)]
+    plain: bool,
     /// Start with the next change, or with the current content.
     #[arg(long, value_enum, default_value = "now")]
     from: Begin,
     /// Continue at this position, or start at --from if it is empty. Prints JSON, with a line
-    /// {"position":...} after each batch: store it when the work for the lines before it is done.
-    #[arg(long, conflicts_with = "command")]
+    /// {"position":...} after each batch: store it when the work for the lines before it is done. A
+    /// command gets that line as the last of its batch.
+    #[arg(long)]
     position: Option<String>,
     /// Store the position in this file whenever the command has succeeded. If the file exists,
     /// continue there instead of --from.
@@ -67,6 +74,15 @@ enum Begin {
     Current,
 }
 
+/// The form of the line for a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ChangeForm {
+    /// The name of the key, a tab, and the content.
+    Text,
+    Record,
+    Plain,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct WatchAddress {
     keyspace: String,
@@ -80,9 +96,17 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let client = connect.open().await?;
     let mut changes = args.watch(&client).await?;
     let mut stop = pin!(stop_ordered());
+    let form = args.form(out);
     let mut lines = Vec::new();
     let mut saved = None;
     loop {
+        // The position goes with its batch, so that a command can store both in one transaction.
+        let position = changes.position();
+        let has_moved = saved.as_ref() != Some(&position);
+        if has_moved && args.position.is_some() {
+            lines.push(json!({ "position": position.to_string() }).to_string());
+        }
+
         // A stop kills the command. The position stays before its batch.
         match select(pin!(args.deliver(std::mem::take(&mut lines), out)), stop.as_mut()).await {
             Either::Left((delivered, _)) => delivered?,
@@ -90,21 +114,18 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         }
 
         // The batch is handled, so its position may be stored.
-        let position = changes.position();
-        if saved.as_ref() != Some(&position) {
-            args.save_position(saved.insert(position), out)?;
+        if has_moved {
+            args.store_position(saved.insert(position))?;
         }
         out.flush()?;
 
-        let collected = match select(
-            stop.as_mut(),
-            pin!(args.collect_batch(&mut changes, out.is_json(), &mut lines)),
-        )
-        .await
-        {
-            Either::Left(_) => return Ok(()),
-            Either::Right((collected, _)) => collected,
-        };
+        let collected =
+            match select(stop.as_mut(), pin!(args.collect_batch(&mut changes, form, &mut lines)))
+                .await
+            {
+                Either::Left(_) => return Ok(()),
+                Either::Right((collected, _)) => collected,
+            };
 
         // The lines before an error are still delivered.
         if collected.is_err() {
@@ -131,25 +152,34 @@ fn lock_position(position_file: &Path) -> Result<File, Failure> {
 }
 
 impl Args {
+    const fn is_batched(&self) -> bool {
+        self.position.is_some() || !self.command.is_empty()
+    }
+
+    const fn form(&self, out: &Output) -> ChangeForm {
+        if self.plain {
+            ChangeForm::Plain
+        } else if out.is_json() || self.is_batched() {
+            ChangeForm::Record
+        } else {
+            ChangeForm::Text
+        }
+    }
+
     /// Collects the lines of the next batch. There may be none, because a position also advances
     /// while nothing changes.
     async fn collect_batch(
         &self,
         changes: &mut Watch,
-        is_json: bool,
+        form: ChangeForm,
         lines: &mut Vec<String>,
     ) -> Result<(), Failure> {
-        let is_batched = self.position.is_some() || !self.command.is_empty();
         let mut until = Instant::now() + QUIET_POSITION_EVERY;
         let mut bytes = 0;
         while let Ok(Some(event)) = timeout_at(until, changes.next()).await {
             match event {
                 Ok(event) => {
-                    let more = lines_of(
-                        &event,
-                        self.below || self.scope.first.is_none(),
-                        is_json || is_batched,
-                    )?;
+                    let more = self.lines_of(&event, form)?;
                     bytes += more.iter().map(String::len).sum::<usize>();
                     lines.extend(more);
                 }
@@ -159,7 +189,7 @@ impl Args {
                 }
             }
             until = until.min(Instant::now() + BATCH_DELAY);
-            if !is_batched || bytes >= BATCH_BYTES_MAX {
+            if !self.is_batched() || bytes >= BATCH_BYTES_MAX {
                 break;
             }
         }
@@ -170,7 +200,7 @@ impl Args {
     async fn deliver(&self, lines: Vec<String>, out: &mut Output) -> Result<(), Failure> {
         let Some((program, words)) = self.command.split_first().filter(|_| !lines.is_empty())
         else {
-            return lines.iter().try_for_each(|line| out.line(line));
+            return lines.iter().try_for_each(|line| self.print(line, out));
         };
         // Unlike a pipe, a file holds the whole batch even if this process dies.
         let mut input = tempfile::tempfile()?;
@@ -188,16 +218,18 @@ impl Args {
         Err(Failure::exit(status.code().and_then(|code| code.try_into().ok()).unwrap_or(1)))
     }
 
-    /// Stores or prints the position after a batch.
-    fn save_position(&self, position: &WatchPosition, out: &mut Output) -> Result<(), Failure> {
-        match &self.position_file {
-            Some(path) => private_files::replace(path, position.to_string().as_bytes())
-                .map_err(|error| Failure::file(path, &error)),
-            None if self.position.is_some() => {
-                out.document(&json!({ "position": position.to_string() }))
-            }
-            None => Ok(()),
+    fn print(&self, line: &str, out: &mut Output) -> Result<(), Failure> {
+        // Names are percent-encoded, so the first tab ends the name.
+        match line.split_once('\t').filter(|_| self.form(out) == ChangeForm::Text) {
+            Some((name, value)) => out.row(name, value),
+            None => out.json(line),
         }
+    }
+
+    fn store_position(&self, position: &WatchPosition) -> Result<(), Failure> {
+        let Some(path) = &self.position_file else { return Ok(()) };
+        private_files::replace(path, position.to_string().as_bytes())
+            .map_err(|error| Failure::file(path, &error))
     }
 
     fn stored_position(&self) -> Result<Option<WatchFrom>, Failure> {
@@ -233,41 +265,47 @@ impl Args {
             }
         })
     }
-}
 
-/// Returns the lines for an event. Without JSON, an event that names no key is a note instead.
-fn lines_of(
-    event: &WatchEvent<Row>,
-    names_collection: bool,
-    is_json: bool,
-) -> Result<Vec<String>, Failure> {
-    let (name, remark) = match event {
-        WatchEvent::Changed(row) => return lines_of_row(row, names_collection, is_json),
-        WatchEvent::Progress => return Ok(Vec::new()),
-        WatchEvent::CaughtUp => ("caught_up", "note: end of the current content; changes follow"),
-        WatchEvent::Restarted => {
-            ("restarted", "note: changes may have been missed; the current content follows")
+    /// Returns the lines for an event. Without JSON, an event that names no key is a note instead.
+    fn lines_of(&self, event: &WatchEvent<Row>, form: ChangeForm) -> Result<Vec<String>, Failure> {
+        let (name, remark) = match event {
+            WatchEvent::Changed(row) => return self.lines_of_row(row, form),
+            WatchEvent::Progress => return Ok(Vec::new()),
+            WatchEvent::CaughtUp => {
+                ("caught_up", "note: end of the current content; changes follow")
+            }
+            WatchEvent::Restarted => {
+                ("restarted", "note: changes may have been missed; the current content follows")
+            }
+        };
+        if form != ChangeForm::Text {
+            return Ok(vec![json!({ name: true }).to_string()]);
         }
-    };
-    if is_json {
-        return Ok(vec![json!({ name: true }).to_string()]);
+        note(remark);
+        Ok(Vec::new())
     }
-    note(remark);
-    Ok(Vec::new())
+
+    fn lines_of_row(&self, row: &Row, form: ChangeForm) -> Result<Vec<String>, Failure> {
+        let view = row.view.as_ref().filter(|view| **view != View::Absent);
+        let mut name = encode_part(&row.key);
+        let spans_collections = self.below || self.scope.first.is_none();
+        if spans_collections && !row.collection.is_empty() {
+            name = format!("{}/{name}", encode_part(&row.collection));
+        }
+        Ok(match (form, view) {
+            (ChangeForm::Plain, _) => vec![PlainRow::of(row)?.seen_at(now()).line()?],
+            (ChangeForm::Record, Some(view)) => record::lines(&row.collection, &row.key, view)?,
+            (ChangeForm::Record, None) => vec![record::deleted(&row.collection, &row.key)?],
+            (ChangeForm::Text, Some(view)) => {
+                vec![format!("{name}\t{}", plain_view(view).replace('\n', "\t"))]
+            }
+            (ChangeForm::Text, None) => vec![format!("{name}\t(deleted)")],
+        })
+    }
 }
 
-fn lines_of_row(row: &Row, names_collection: bool, is_json: bool) -> Result<Vec<String>, Failure> {
-    let view = row.view.as_ref().filter(|view| **view != View::Absent);
-    let mut name = encode_part(&row.key);
-    if names_collection && !row.collection.is_empty() {
-        name = format!("{}/{name}", encode_part(&row.collection));
-    }
-    Ok(match view {
-        Some(view) if is_json => record::lines(&row.collection, &row.key, view)?,
-        None if is_json => vec![record::deleted(&row.collection, &row.key)?],
-        Some(view) => vec![format!("{name}\t{}", plain_view(view).replace('\n', "\t"))],
-        None => vec![format!("{name}\t(deleted)")],
-    })
+fn now() -> WallTime {
+    WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX))
 }
 
 fn scope(text: &str) -> Result<WatchAddress, String> {

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStdout, Stdio};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::program::{Dev, signal};
 
@@ -124,6 +124,34 @@ fn a_watch_of_a_keyspace_of_either_layout_continues_after_the_last_batch_that_wa
         Some(2),
         "a pipe cannot confirm its lines"
     );
+}
+
+#[test]
+fn a_plain_watch_prints_documents_with_times_and_gives_a_command_the_position_of_its_batch() {
+    let dev = Dev::start_one();
+    dev.run(&["put", "docs/todos/7", r#"{"title":"Milk"}"#, "--document"]).ok();
+    let mut watching = Watching::start(&dev, &["watch", "docs", "--plain", "--from", "current"]);
+    let first = watching.until_member("value");
+    assert_eq!((&first["collection"], &first["key"]), (&json!("todos"), &json!("7")));
+    assert_eq!(first["value"], json!({ "title": "Milk" }));
+    watching.until_member("caught_up");
+
+    // The command fails as soon as it gets the document, so that the watch ends.
+    let script = "cat >batch; ! grep -q Milk batch";
+    let options = ["watch", "docs/todos", "--plain", "--from", "current", "--position", ""];
+    assert_eq!(dev.run(&[&options[..], &["--", "sh", "-c", script]].concat()).code, Some(1));
+    let batch = std::fs::read_to_string(dev.place.path("batch")).unwrap();
+    let last: Value = serde_json::from_str(batch.lines().last().unwrap()).unwrap();
+    let position = last["position"].as_str().unwrap();
+
+    dev.run(&["del", "docs/todos/7"]).ok();
+    let deleted = watching.until_member("deleted");
+    assert!(deleted.get("value").is_none() && deleted.get("written_at").is_none(), "{deleted}");
+    let times = [&first["written_at"], &first["seen_at"], &deleted["seen_at"]];
+    assert!(times.map(|time| time.as_str().unwrap()).is_sorted(), "{times:?}");
+
+    let arguments = ["watch", "docs/todos", "--plain", "--position", position];
+    assert_eq!(Watching::start(&dev, &arguments).until_member("key")["deleted"], true);
 }
 
 #[test]

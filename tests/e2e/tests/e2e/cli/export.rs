@@ -1,0 +1,118 @@
+//! `shoal export` of a collection or a query, as plain documents and as CSV.
+
+use std::fmt::Write as _;
+
+use serde_json::{Value, json};
+
+use super::program::{Dev, Done};
+
+fn run(dev: &Dev, command: &str) -> Done {
+    dev.run(&command.split(' ').collect::<Vec<_>>())
+}
+
+fn plain_rows(dev: &Dev, selection: &str) -> Vec<Value> {
+    let lines = run(dev, &format!("export {selection} --plain")).ok();
+    lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+#[test]
+fn an_export_takes_a_collection_or_a_query_and_prints_plain_documents_or_csv() {
+    let dev = Dev::start_one();
+    let ok = |command: &str| run(&dev, command).ok();
+    ok(r#"put docs/todos/1 {"due":30,"title":"a,\"b\"\nc","to":{"city":"Turin"}} --document"#);
+    ok(r#"put docs/todos/2 {"due":1.50,"key":"","title":null} --document"#);
+    ok("put docs/todos:old/3 hello --text");
+    ok("counter add docs/visits/all 3");
+
+    // Each way to choose rows.
+    for (selection, expected) in [
+        ("docs", &["1", "2", "3", "all"][..]),
+        ("docs/todos", &["1", "2"]),
+        ("docs/todos --below", &["1", "2", "3"]),
+        ("docs --prefix a", &["all"]),
+        ("docs --where due<20", &["2"]),
+        ("docs/todos --where due>20", &["1"]),
+    ] {
+        let rows = plain_rows(&dev, selection);
+        let mut keys: Vec<_> = rows.iter().map(|row| row["key"].as_str().unwrap()).collect();
+        keys.sort_unstable();
+        assert_eq!(keys, expected, "{selection}");
+    }
+    assert_eq!(ok("export docs/visits"), ok("scan docs/visits --json"));
+
+    // The time is that of the last write to any field. A counter by itself stores none.
+    let times = || -> Vec<String> {
+        let rows = plain_rows(&dev, "docs/todos");
+        rows.iter().map(|row| row["written_at"].as_str().unwrap().to_owned()).collect()
+    };
+    let before = times();
+    ok(r#"patch docs/todos/1 {"due":31}"#);
+    let [first, second] = &times()[..] else { panic!("two rows were written") };
+    assert!(*first > before[0] && *second == before[1], "{before:?}, then {first} and {second}");
+    assert_eq!(
+        plain_rows(&dev, "docs/visits"),
+        [json!({ "collection": "visits", "key": "all", "value": 3 })]
+    );
+    assert_eq!(plain_rows(&dev, "docs/todos:old")[0]["value"], "hello");
+    assert_eq!(plain_rows(&dev, "docs/todos --select due")[0]["fields"], json!({ "due": 31 }));
+
+    // The header also has the fields that the first row lacks.
+    let csv = format!(
+        r#"key,written_at,due,value.key,title,to
+1,{first},31,,"a,""b""
+c","{{""city"":""Turin""}}"
+2,{second},1.50,"",,
+"#
+    );
+    assert_eq!(ok("export docs/todos --csv"), csv);
+    assert_eq!(
+        ok("export docs --csv --where due=31 --select to.city,due"),
+        format!("collection,key,written_at,to.city,due\ntodos,1,{first},Turin,31\n")
+    );
+
+    ok("export docs/todos --csv --output todos.csv");
+    ok("import app todos.csv --collection todos --key key --type to=json");
+    let imported = &plain_rows(&dev, "app/todos")[0]["value"];
+    assert_eq!(
+        (&imported["title"], &imported["to"]["city"]),
+        (&json!("a,\"b\"\nc"), &json!("Turin"))
+    );
+
+    run(&dev, "export docs --csv --json").fails("usage", 2);
+    assert_eq!(run(&dev, "export docs --select due").code, Some(2));
+}
+
+#[test]
+fn an_export_of_a_large_query_needs_no_index_and_continues_only_with_the_same_options() {
+    // The release tier has more rows than a query can sort, more pages than a scan reads before it
+    // looks for its end, and enough bytes for the export to store its place.
+    let rows_count = shoal_testkit::tier::count("rows", [600, 600, 30_000]);
+    let dev = Dev::start_one();
+    let mut table = "id,text\n".to_owned();
+    for id in 0..rows_count {
+        writeln!(table, "{id},{}", "x".repeat(400)).unwrap();
+    }
+    dev.place.write("rows.csv", &table);
+    run(&dev, "import big rows.csv --collection rows --key id --create --conflict lww").ok();
+
+    let export = "export big/rows --csv --where id>=1";
+    let expected = run(&dev, export).ok();
+    assert_eq!(expected.lines().count(), rows_count, "the header, and all rows but one");
+
+    shoal_testkit::tier::coverage(|| {
+        // The limit on the size of a file stops the export after 8 MiB.
+        let interrupt = |command: &str| {
+            let mut shell = dev.place.command_of("bash".into());
+            shell.args(["-c", r#"ulimit -f 8192; exec "$@" --output out.csv"#, "bash"]);
+            let shoal = dev.place.command(&[]);
+            let status = shell.arg(shoal.get_program()).args(command.split(' ')).status();
+            assert!(!status.unwrap().success());
+        };
+        for (interrupted, continues) in [(export, true), ("export big/rows --plain", false)] {
+            interrupt(interrupted);
+            let done = run(&dev, &format!("{export} --output out.csv"));
+            assert_eq!(done.err.contains("continuing"), continues, "{done:?}");
+            assert!(std::fs::read_to_string(dev.place.path("out.csv")).unwrap() == expected);
+        }
+    });
+}
