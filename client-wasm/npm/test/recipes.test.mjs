@@ -2,7 +2,8 @@
 //
 // Shape: a block after a line such as "`service.mjs`:" is a file. The blocks `sh` and `console` of
 // a page form one shell script. In `console`, commands begin with "$ ", and the other lines are
-// their exact output. Each page also has the files of README.md.
+// their exact output. Each page also has the files of README.md. Only the release tier runs the
+// page that needs PostgreSQL, and then tests its copy through crashes.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -21,11 +22,15 @@ import { join, resolve } from 'node:path';
 import { createInterface } from 'node:readline';
 import { text } from 'node:stream/consumers';
 import { after, test } from 'node:test';
-import { Cluster, PROGRAM } from './cluster.mjs';
+import { setTimeout as pause } from 'node:timers/promises';
+import { isDeepStrictEqual } from 'node:util';
+import { Cluster, NODES, PROGRAM } from './cluster.mjs';
+import { Postgres } from './postgres.mjs';
 
 const RECIPES = join(import.meta.dirname, '../../../docs/recipes');
 // Only ends a script that would otherwise hang.
 const HANG_MS = 300_000;
+const POSTGRES_PAGE = 'postgresql.md';
 
 function read(name) {
   const page = { files: {}, script: '', output: '' };
@@ -57,8 +62,16 @@ symlinkSync(resolve(PROGRAM), join(root, 'shoal'));
 
 const cluster = await Cluster.start('--policy', policy);
 const notes = createInterface(cluster.process.stderr);
+const postgres = process.env.TEST_TIER === 'release' ? await Postgres.start() : null;
+const env = {
+  ...process.env,
+  ...postgres?.env,
+  PATH: `${root}:${process.env.PATH}`,
+  FORCE_COLOR: '0',
+};
 after(async () => {
   await cluster.stop();
+  await postgres?.stop();
   rmSync(root, { recursive: true });
 });
 
@@ -74,7 +87,6 @@ async function apply(content) {
 }
 
 async function run(script, cwd) {
-  const env = { ...process.env, PATH: `${root}:${process.env.PATH}`, FORCE_COLOR: '0' };
   const shell = spawn('bash', ['-ec', script], {
     cwd,
     env,
@@ -94,6 +106,7 @@ async function run(script, cwd) {
 }
 
 for (const name of readdirSync(RECIPES).filter((name) => name !== 'README.md')) {
+  if (name === POSTGRES_PAGE && !postgres) continue;
   test(`${name} prints what it shows`, async () => {
     const page = read(name);
     assert.notEqual(page.output, '');
@@ -111,4 +124,106 @@ for (const name of readdirSync(RECIPES).filter((name) => name !== 'README.md')) 
     await apply(files['policy.toml']);
     assert.deepEqual(await run(page.script, directory), { code: 0, output: page.output });
   });
+}
+
+if (postgres) test('the copy in PostgreSQL stays equal to its keyspace', copyThroughCrashes);
+
+// Continues with the tables, the keyspace and the files that the page has left.
+async function copyThroughCrashes(t) {
+  let mirror = supervise('mirror.sh', join(root, POSTGRES_PAGE));
+  t.after(() => mirror.stop());
+
+  // Each part crashes while documents are written and deleted.
+  const crashes = [() => mirror.kill(), () => postgres.crash(), () => cluster.kill('n2')];
+  for (const [round, crash] of [...crashes, ...crashes].entries()) {
+    const collection = `round:${round % 2}`;
+    const rows = Array.from({ length: 2000 }, (_, id) => ({ id, round, text: `'"\\.\n\t${id}` }));
+    const written = write(collection, rows);
+    await until(
+      async () =>
+        (await postgres.sql(
+          `SELECT 1 FROM documents WHERE value->'round' = '${round}' LIMIT 1`,
+        )) !== '',
+    );
+    await crash();
+    await written;
+    // A node that has just restarted may not reach the others yet.
+    const clear = ['clear', `shop/${collection}`, '--prefix', `1${round}`, '--yes'];
+    await until(() => cluster.run(clear).catch(() => false));
+  }
+  await until(isCopyEqual);
+
+  // While the copy is stopped, a key is deleted, and long keys push that change out of the feeds.
+  // A node trims its feeds when it flushes, which it does before it stops.
+  await mirror.stop();
+  await cluster.run(['del', 'shop/orders/1']);
+  await write(
+    'orders',
+    Array.from({ length: 6000 }, (_, id) => ({ id: String(id).padEnd(500, '-') })),
+  );
+  for (const node of NODES) {
+    await cluster.run(['dev', 'stop', node]);
+    await cluster.run(['dev', 'start', node]);
+  }
+  // No change names this row, so only a new listing can remove it.
+  await postgres.sql(`INSERT INTO documents VALUES ('orders', 'never written', '1')`);
+  mirror = supervise('mirror.sh', join(root, POSTGRES_PAGE));
+  await until(isCopyEqual);
+
+  // A document that PostgreSQL refuses does not stop the copy.
+  await cluster.run(['put', 'shop/orders/4', '"\\u0000"']);
+  await until(async () => (await postgres.sql('SELECT 1 FROM rejected_lines LIMIT 1')) !== '');
+  await cluster.run(['put', 'shop/orders/4', '"corrected"']);
+  await until(isCopyEqual);
+}
+
+// Runs a script, and starts it again whenever it ends, as systemd would.
+function supervise(script, cwd) {
+  let child;
+  let isStopped = false;
+  const ended = (async () => {
+    while (!isStopped) {
+      child = spawn('bash', [script], { cwd, env, stdio: ['ignore', 'ignore', 'inherit'] });
+      await once(child, 'exit');
+      await pause(100);
+    }
+  })();
+  return {
+    kill: () => child.kill('SIGKILL'),
+    stop() {
+      isStopped = true;
+      child.kill('SIGTERM');
+      return ended;
+    },
+  };
+}
+
+function write(collection, rows) {
+  const options = ['--collection', collection, '--key', 'id', '--documents'];
+  return cluster.run(
+    ['import', 'shop', '-', ...options],
+    rows.map((row) => JSON.stringify(row)).join('\n'),
+  );
+}
+
+async function isCopyEqual() {
+  const byAddress = (lines) => {
+    const rows = lines
+      .split('\n')
+      .filter(Boolean)
+      .map((line) => JSON.parse(line));
+    return new Map(
+      rows.map((row) => [`${row.collection}/${row.key}`, [row.value, Date.parse(row.written_at)]]),
+    );
+  };
+  const copy = await postgres.sql('SELECT to_jsonb(documents) FROM documents');
+  return isDeepStrictEqual(
+    byAddress(copy),
+    byAddress(await cluster.run(['export', 'shop', '--plain'])),
+  );
+}
+
+async function until(holds) {
+  const signal = AbortSignal.timeout(HANG_MS);
+  while (!(await holds())) await pause(100, null, { signal });
 }
