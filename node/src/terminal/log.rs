@@ -45,7 +45,8 @@ pub(crate) fn begin(filter: EnvFilter, format: LogFormat) {
     let log = registry().with(filter).with(LibraryLimit::new());
     match format {
         LogFormat::Text => {
-            log.with(lines.fmt_fields(OneLine).with_ansi(std::io::stderr().is_terminal())).init()
+            let has_colour = std::io::stderr().is_terminal() && super::environment::allows_colour();
+            log.with(lines.fmt_fields(OneLine).with_ansi(has_colour)).init()
         }
         LogFormat::Json => log.with(lines.json().flatten_event(true)).init(),
     }
@@ -124,7 +125,10 @@ mod tests {
     fn a_library_cannot_flood_the_log() {
         let file = tempfile::tempfile().unwrap();
         let mut written = file.try_clone().unwrap();
-        let log = tracing_subscriber::fmt().with_writer(Mutex::new(file)).finish().with(LibraryLimit::new());
+        let log = tracing_subscriber::fmt()
+            .with_writer(Mutex::new(file))
+            .finish()
+            .with(LibraryLimit::new());
         with_default(log, || {
             for _ in 0..1_000 {
                 info!(target: "audit", "ours");
@@ -142,7 +146,11 @@ mod tests {
     fn an_event_is_one_line_even_with_control_characters() {
         let file = tempfile::tempfile().unwrap();
         let mut written = file.try_clone().unwrap();
-        let log = tracing_subscriber::fmt().fmt_fields(OneLine).with_ansi(false).with_writer(Mutex::new(file)).finish();
+        let log = tracing_subscriber::fmt()
+            .fmt_fields(OneLine)
+            .with_ansi(false)
+            .with_writer(Mutex::new(file))
+            .finish();
         let forged = "x\n2026-01-01T00:00:00Z  INFO audit: drop keyspace app by=\"operator\"\r\u{1b}[2K\u{85}\u{2028}\u{202e}";
         with_default(log, || {
             let _span = info_span!("request", id = %forged).entered();

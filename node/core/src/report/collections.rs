@@ -19,9 +19,9 @@ impl<T: Copy> ReportView<'_, T> {
         // Each collection is in one partition, so none is listed twice.
         let mut largest: Vec<_> = self.store.largest.iter().collect();
         largest.sort_by_key(|one| Reverse(one.bytes));
-        let named = largest
-            .into_iter()
-            .filter_map(|one| Some((&self.view.metadata.visible_keyspace(one.keyspace)?.name, one)));
+        let named = largest.into_iter().filter_map(|one| {
+            Some((&self.view.metadata.visible_keyspace(one.keyspace)?.name, one))
+        });
         named.take(LARGEST_COUNT)
     }
 

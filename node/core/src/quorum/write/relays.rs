@@ -23,7 +23,9 @@ use std::time::Duration;
 
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
-use shoal_protocol::peer::{Applied, ApplyCause,  PeerResponse, Refusal, RelayedAck, ReplicaRequest};
+use shoal_protocol::peer::{
+    Applied, ApplyCause, PeerResponse, Refusal, RelayedAck, ReplicaRequest,
+};
 use shoal_protocol::time::Instant;
 
 use super::Write;

@@ -78,7 +78,7 @@ fn top_and_the_slow_log_name_a_query_without_its_values_and_the_advice_cures_it(
     let mut servers = start(3);
     let row = |n: u32| json!({ "key": n.to_string(), "to": format!("secret-{n}") }).to_string();
     let rows: Vec<String> = (0..900).map(row).collect();
-    let import = ["import", "app", "--collection", "mail",  "--key", "key", "--documents"];
+    let import = ["import", "app", "--collection", "mail", "--key", "key", "--documents"];
     servers.run_with(0, &import, rows.join("\n").as_bytes()).ok();
     let token = run(&servers, "token create inbox --grant read:*").ok();
 
