@@ -197,12 +197,22 @@ async fn import_checked(
         return first::run(args, &importer, &input, &ledger, is_new).await;
     }
     let is_begun = || Ok::<_, Failure>(importer.open(&ledger)?.resumed().is_some());
-    if args.create && !is_new && !is_begun()? {
+    if args.create && !is_new && !is_begun()? && !is_unused(args, &importer.keyspace).await? {
         let name = args.keyspace.clone();
         let exists = shoal_client::Error::Request(RequestError::KeyspaceExists { name });
         return Err(Failure::from(exists).hint("to import into it, omit --create and its settings"));
     }
     import_lines(args, &importer, &ledger, input.lines(args)?, Some(input.length)).await
+}
+
+/// Returns whether the keyspace is as `--create` would leave it before its first write. An earlier
+/// run may have been killed just then, or all of its lines may have failed.
+async fn is_unused(args: &Args, keyspace: &Keyspace) -> Result<bool, Failure> {
+    if keyspace.info().spec != args.settings.spec(args.w) {
+        return Ok(false);
+    }
+    let count = keyspace.scan().limit(1).count().await?;
+    Ok(count.rows == 0 && count.complete)
 }
 
 /// Imports lines by ordinary writes. `length` is their bytes, if these were counted.

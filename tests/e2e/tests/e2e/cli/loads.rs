@@ -52,6 +52,16 @@ fn a_first_import_stores_and_reports_what_an_ordinary_one_does() {
 
     let again = dev.run(&["import", "lww", "records.ndjson", "--create", "--conflict", "lww"]);
     again.fails("keyspace_exists", 5);
+
+    // A run whose lines have all failed leaves an empty keyspace, as does one that is killed early.
+    let file = dev.place.write("one.json", r#"{"id":1}"#);
+    let import = |key: &str| {
+        let settings = ["--create", "--conflict", "lww", "--layout", "key"];
+        dev.run(&[&["import", "again", &file, "--key", key][..], &settings].concat())
+    };
+    assert_ne!(import("ID").code, Some(0));
+    assert_eq!(import("id").ok(), "imported 1 record into again\n");
+
     assert_eq!(dev.run(&["import", "new", "records.ndjson", "--create"]).code, Some(2));
     assert_eq!(dev.run(&["import", "lww", "records.ndjson", "--layout", "key"]).code, Some(2));
 }
