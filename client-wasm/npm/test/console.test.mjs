@@ -2,7 +2,7 @@
 // at.
 
 import assert from 'node:assert/strict';
-import { readdirSync } from 'node:fs';
+import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { open, until } from './cluster.mjs';
@@ -22,6 +22,7 @@ const writer = await cluster.run([
   '--grant',
   'write:*',
 ]);
+const admin = await cluster.run(['token', 'create', 'admin', '--grant', 'admin:*']);
 
 // Opens the console in a new tab and logs in. `responses` replace those of the node, by path.
 async function tab(t, route, { token = writer, responses = {} } = {}) {
@@ -90,7 +91,7 @@ function lists(page, keys) {
 
 async function filter(page, path, label, operand) {
   await page.fill('input[name=path]', path);
-  await page.selectOption('select', { label });
+  await page.selectOption('.filter select', { label });
   if (operand) await page.fill('input[name=operand]', operand);
   await press(page, 'Filter');
 }
@@ -98,16 +99,18 @@ async function filter(page, path, label, operand) {
 test('the first line says that all is well, and the charts show the requests', async (t) => {
   const page = await tab(t, '');
   await until(page, firstLine, 'All is well.');
-  const isBusy = () => parseFloat(document.querySelector('.legend .series-1 b').textContent) > 0;
-  while (!(await page.evaluate(isBusy)))
-    await cluster.run([
-      '--via',
-      `127.0.0.1:${cluster.base}`,
-      'counter',
-      'add',
-      'app/stats/busy',
-      '1',
-    ]);
+  const isBusy = () =>
+    ['writes', 'queries', 'transactions'].every((kind) =>
+      [...document.querySelectorAll('.legend > span')].some((entry) =>
+        entry.textContent.match(`^${kind} [\\d.,]*[1-9][\\d.,]*/s$`),
+      ),
+    );
+  while (!(await page.evaluate(isBusy))) {
+    await batch([{ at: 'app/stats/busy', counter_add: 1 }]);
+    await post('/v1/query/app/stats', { count: true });
+    await post('/v1/transaction', { actions: [{ at: 'core/stats/busy', add: 1 }] });
+    await page.waitForTimeout(100);
+  }
   assert.equal(
     await page.getByRole('link', { name: 'n2' }).getAttribute('href'),
     `${cluster.url(1)}/console/`,
@@ -253,6 +256,7 @@ test('the fields of a map are shown and changed by their types', async (t) => {
   ];
   await batch(operations.map((operation) => ({ at: 'app/people/bob', ...operation })));
   const page = await tab(t, 'data/app/people/bob');
+  await press(page, 'Fields');
   await page.waitForSelector('.lineage');
   await pictures(page, 'map');
 
@@ -274,6 +278,143 @@ test('the fields of a map are shown and changed by their types', async (t) => {
     tags: ['new'],
     visits: 3,
   });
+});
+
+test('an edit of a document as JSON keeps concurrent changes, digits, types and the expiry', async (t) => {
+  const at = '/v1/data/docs/items/lamp';
+  const exact = '"id":12345678901234567891,"weight":0.10000000000000000001';
+  const document = `{${exact},"note":"x","place":{"row":1,"shelf":2},"price":{"eur":5},"stock":9}`;
+  const body = `{"document":${document},"atomic":[["price"]]}`;
+  await call(`${at}?expires_in=100000`, { method: 'POST', body });
+  await post(at, { path: ['sale'], flag: true });
+  const page = await tab(t, 'data/docs/items/lamp');
+  await press(page, 'Edit');
+  await page.waitForSelector('.lineage');
+  await pictures(page, 'document-edit');
+  const shown = await page.inputValue('textarea');
+  await save(page, '[1]');
+  await sees(page, 'Nothing was changed: a document is a JSON object');
+
+  // Another client changes fields beside and inside those that the person edits.
+  const concurrent = [
+    { path: ['place', 'shelf'], put: 3 },
+    { path: ['stock'], put: 8 },
+    { path: ['color'], put: 'red' },
+  ];
+  await post(at, { patch: concurrent });
+  const edited = shown
+    .replace('567891', '567893')
+    .replace('"note": "x"', '"owner": null')
+    .replace('"row": 1', '"row": 7')
+    .replace('"eur": 5', '"usd": 6')
+    .replace('"sale": true', '"sale": false');
+  await save(page, edited);
+  await sees(page, 'Saved.');
+  assert.equal(
+    await get('docs/items/lamp'),
+    '{"color":"red","id":12345678901234567893,"owner":null,"place":{"row":7,"shelf":3},' +
+      '"price":{"usd":6},"stock":8,"weight":0.10000000000000000001}',
+  );
+  const { id, price } = (await call(at)).value;
+  assert.deepEqual([price.type, 'expires_at' in id.values[0]], ['register', true]);
+  await post(at, { path: ['sale'], flag: true });
+});
+
+test('files are listed, previewed and downloaded, and no script in them runs', async (t) => {
+  const page = await tab(t, '');
+  await until(page, firstLine, 'All is well.');
+  const photo = await page.screenshot();
+  const script = 'top.wasAttacked = true';
+  const html = `<script>${script}</script><img src=x onerror="${script}">`;
+  const svg = `<svg xmlns="http://www.w3.org/2000/svg" onload="${script}"/>`;
+  const archive = Buffer.alloc(300000, 'abcdefg');
+  const files = {
+    'photo.png': ['image/png', photo],
+    '<b>page.html': ['text/html', html],
+    'drawing.svg': ['image/svg+xml', svg],
+    'disguised.png': ['image/png', svg],
+    'report.pdf': ['application/pdf', archive],
+  };
+  const store = ([name, [type, content]]) =>
+    cluster.run(['file', 'put', 'docs/uploads', '-', '--name', name, '--type', type], content);
+  const [photoId] = await Promise.all(Object.entries(files).map(store));
+  const openFile = async (name) => {
+    await page.goto(`${cluster.url(0)}/console/#/data/docs/uploads`);
+    await follow(page, name);
+  };
+
+  await page.goto(`${cluster.url(0)}/console/#/data/docs/uploads`);
+  await sees(page, /^5 files$/);
+  await pictures(page, 'files');
+  await openFile('photo.png');
+  await page.getByRole('img', { name: 'Preview, 1280 × 720 pixels' }).waitFor();
+  await sees(page, photoId);
+  await pictures(page, 'file');
+
+  const previews = {
+    '<b>page.html': html,
+    'drawing.svg': svg,
+    'disguised.png': 'not a valid image',
+  };
+  for (const [name, text] of Object.entries(previews)) {
+    await openFile(name);
+    await page.locator('#preview', { hasText: text }).waitFor();
+    assert.equal(await page.locator('#preview :not(pre, div, p)').count(), 0);
+  }
+  assert.equal(await page.evaluate(() => globalThis.wasAttacked), undefined);
+
+  await openFile('report.pdf');
+  await sees(page, 'There is no preview');
+  const [saved] = await Promise.all([page.waitForEvent('download'), press(page, 'Download')]);
+  assert.equal(saved.suggestedFilename(), 'report.pdf');
+  assert.ok(readFileSync(await saved.path()).equals(archive));
+
+  // A client with the right to write can replace a chunk by other bytes of the same length.
+  const stem = page.url().split('/').at(-1);
+  const { rows } = await call(`/v1/data/docs/uploads/?keys=true&prefix=${stem}~`);
+  await call(`/v1/data/docs/uploads/${rows[1].key}`, {
+    method: 'PUT',
+    headers: { 'content-type': 'application/octet-stream' },
+    body: Buffer.alloc(archive.length - 262144),
+  });
+  await press(page, 'Download');
+  await sees(page, 'Chunk 1 of the file is missing or damaged.');
+});
+
+test('an admin creates a keyspace and its indexes, and other tokens are told what they lack', async (t) => {
+  const refused = await tab(t, 'data');
+  await refused.getByLabel('Name of the keyspace').fill('shop');
+  await press(refused, 'Create keyspace');
+  await refused.locator('.problem', { hasText: 'admin' }).waitFor();
+
+  const page = await tab(t, 'data', { token: admin });
+  await page.getByLabel('Name of the keyspace').fill('shop');
+  await page.selectOption('select[name=kind]', 'lww');
+  await page.fill('input[name=replicas]', '2');
+  await press(page, 'Create keyspace');
+  const createIndex = async (name, fields) => {
+    await page.getByLabel('Name of the index').fill(name);
+    await page.getByLabel('Fields of the index').fill(fields);
+    await press(page, 'Create index');
+    await page.locator('#indexes td', { hasText: name }).first().waitFor();
+  };
+  await page.selectOption('select[name=scope]', 'across');
+  await createIndex('newest', 'placed');
+  await pictures(page, 'new-index');
+  await page.goto(`${cluster.url(0)}/console/#/data/shop/orders%3A1`);
+  await page.locator('h1', { hasText: 'orders:1' }).waitFor();
+  await createIndex('open', 'state, a\\,b.c');
+
+  const { conflict, n } = await call('/v1/keyspaces/shop');
+  assert.deepEqual([conflict, n], ['lww', 2]);
+  const indexes = await call('/v1/keyspaces/shop/indexes');
+  assert.deepEqual(
+    indexes.map(({ name, paths, collection, across }) => [name, paths, collection ?? '', across]),
+    [
+      ['newest', ['placed'], '', true],
+      ['open', ['state', 'a\\,b.c'], 'orders:1', false],
+    ],
+  );
 });
 
 test('an edit keeps the content type and the expiry, and a large value is cut', async (t) => {
@@ -450,7 +591,7 @@ test('where a delete wins, a new key is a document that keeps unseen fields, and
   await pictures(page, 'document');
   await call('/v1/data/docs/notes/first?as=document', { method: 'DELETE' });
   await press(page, 'Edit');
-  await save(page, '"Tea"');
+  await save(page, '{"title":"Tea","unseen":true}');
   await sees(page, /This key does not exist|Nothing was changed/);
   await assert.rejects(get('docs/notes/first'), /: 3$/);
 });
@@ -530,6 +671,8 @@ test('a cluster of 30 nodes fits the page, and one without a layout says what it
     at: at * 1e4,
     reads: traffic(9000 + 3000 * Math.sin(at / 20), 2),
     writes: traffic(at * 9, at % 90 > 80 ? 32 : 8),
+    queries: traffic(200 + 50 * Math.cos(at / 30), at % 70 > 60 ? 256 : 16),
+    transactions: traffic(80, 32),
     disk_used_bytes: 3e10 + at * 1e7,
     disk_free_bytes: 2e11,
   });
@@ -660,6 +803,43 @@ test('regions are drawn with their round trips, and a silent one has an unknown 
   await pictures(page, 'overview-regions');
 });
 
+test('the ring has all partitions, and describes the one that is chosen', async (t) => {
+  const page = await tab(t, 'ring/app');
+  await sees(page, 'partitions, none moves');
+  assert.equal(await page.locator('#holders tr', { hasText: /^n\d256/ }).count(), 3);
+  await page.press('#ring', 'ArrowLeft');
+  await sees(page, /Partition 255 belongs to n\d, n\d, n\d\.$/);
+  await pictures(page, 'ring');
+});
+
+// The rebalancing takes too long for the landing tier.
+if (process.env.TEST_TIER === 'release') {
+  test('the ring shows which replicas have moved and which are on their way', async (t) => {
+    const create = ['keyspace', 'create', 'moving', '--conflict', 'lww', '--layout', 'key'];
+    await cluster.run([...create, '--n', '2']);
+    const put = 'x'.repeat(4000);
+    await batch(Array.from({ length: 200 }, (_, at) => ({ at: `moving/${at}`, put })));
+    const page = await tab(t, 'ring/moving');
+    await sees(page, 'partitions, none moves');
+
+    // At this rate, empty partitions arrive at once, and the others take minutes together.
+    await cluster.run(['repair', 'rate', '2KiB']);
+    await cluster.run(['cluster', 'set', 'n3', '--weight', '200']);
+    await page.locator('#holders tr', { hasText: /^n3.*\d of \d/ }).waitFor();
+    await page.locator('#ring .good:not([d=""])').waitFor();
+    await page.locator('#ring .warn:not([d=""])').waitFor();
+    const detail = page.locator('#partition');
+    while (!(await detail.textContent()).includes('on its way'))
+      await page.press('#ring', 'ArrowRight');
+    assert.match(await detail.textContent(), /on its way to n\d\. It will leave n\d\.$/);
+    await pictures(page, 'ring-moving');
+
+    await cluster.run(['repair', 'rate', '--reset']);
+    await sees(page, 'partitions, none moves');
+    await cluster.run(['cluster', 'set', 'n3', '--weight', '100', '--wait']);
+  });
+}
+
 test('the page of tenants shows the use of the node, and how to set a storage quota', async (t) => {
   const page = await tab(t, 'tenants');
   await page.locator('#tenants tr', { hasText: /\(operator\).*B\/s/ }).waitFor();
@@ -705,8 +885,12 @@ async function call(path, { headers, ...request } = {}) {
   return response.json();
 }
 
+function post(path, body) {
+  return call(path, { method: 'POST', body: JSON.stringify(body) });
+}
+
 async function batch(operations) {
-  const responses = await call('/v1/batch', { method: 'POST', body: JSON.stringify(operations) });
+  const responses = await post('/v1/batch', operations);
   assert.deepEqual(
     responses.filter(({ status }) => status !== 200),
     [],

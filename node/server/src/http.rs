@@ -183,7 +183,8 @@ impl HttpServer {
         let event_texts = Arc::default();
         let site = Arc::new(RouteState { commands, short_work, event_texts, ..self.site.clone() });
         if is_first {
-            spawn_local(history::record(Arc::clone(&site), self.data_dir.clone()));
+            let times = sender.request_times().clone();
+            spawn_local(history::record(Arc::clone(&site), times, self.data_dir.clone()));
         }
         let shares = Rc::clone(&sender.shares);
         spawn_local(sender.essential(receive(receiver, sender.clone())));
@@ -286,6 +287,7 @@ async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender:
         let event = match command {
             RouteCommand::Status(reply_to) => Event::Status { reply_to },
             RouteCommand::Metrics(reply_to) => Event::Metrics { reply_to },
+            RouteCommand::Rings(reply_to) => Event::Rings { reply_to },
             RouteCommand::Request { credentials, call, name, reply_to } => {
                 let connection = ConnectionId(sender.next_id().0);
                 Event::Request { connection, credentials, call: *call, name, reply_to }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use shoal_core::admission::{Account, Reservation};
+use shoal_core::cluster::ring::Rings;
 use shoal_core::node::{ConnectionId, Input, LinkId, NodeMetrics, Principal};
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{
@@ -100,6 +101,8 @@ pub(crate) enum Event {
     Status { reply_to: oneshot::Sender<Status> },
     /// An HTTP client requests the node's metrics.
     Metrics { reply_to: oneshot::Sender<NodeMetrics> },
+    /// An HTTP client requests the placement of partitions.
+    Rings { reply_to: oneshot::Sender<Option<Rings>> },
     /// A node has dialed this one and sent its hello. If the response is `Ok`, with this node's own
     /// hello, requests follow.
     PeerHello {

@@ -163,6 +163,7 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<RouteState>>)> {
         ("put", "/v1/keyspaces/{name}", put(keyspaces::create)),
         ("delete", "/v1/keyspaces/{name}", delete(keyspaces::drop_one)),
         ("get", "/v1/keyspaces/{name}/collections", get(collections::list)),
+        ("get", "/v1/keyspaces/{name}/ring", get(cluster::ring)),
         ("get", "/v1/keyspaces/{name}/indexes", get(indexes::list)),
         ("get", "/v1/keyspaces/{name}/indexes/{index}", get(indexes::show)),
         ("put", "/v1/keyspaces/{name}/indexes/{index}", put(indexes::create)),

@@ -8,6 +8,7 @@
 use axum::extract::ws::WebSocket;
 use futures_util::FutureExt;
 use shoal_core::admission::Account;
+use shoal_core::cluster::ring::Rings;
 use shoal_core::node::NodeMetrics;
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{ClientCall, SessionGrant, Status};
@@ -27,6 +28,8 @@ pub(super) enum RouteCommand {
     Status(oneshot::Sender<Status>),
     /// Return the node's metrics.
     Metrics(oneshot::Sender<NodeMetrics>),
+    /// Return the rings of the active layouts, if the cluster has formed.
+    Rings(oneshot::Sender<Option<Rings>>),
     /// Perform a request, as for a native client. `name` is its name in the log.
     Request {
         credentials: PresentedCredentials,

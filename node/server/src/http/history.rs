@@ -2,8 +2,10 @@
 //! disk.
 //!
 //! Shape: one sample every `SAMPLE_EVERY`, in memory only, so a restart begins with none. Requests
-//! are the reads and writes of single keys that this node has coordinated. Units: a duration is the
-//! upper bound of its bucket in `quorum_duration_seconds`, in milliseconds.
+//! are the reads and writes of single keys that this node has coordinated, and the queries and
+//! transactions that clients have sent to it. Each page of a query is a request.
+//! Units: a duration is the upper bound of its bucket in `quorum_duration_seconds` or
+//! `request_duration_seconds`, in milliseconds.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -23,6 +25,7 @@ use super::problem::Problem;
 use super::routes::RouteState;
 use crate::limits::connection_limit::ClientKey;
 use crate::os::disk;
+use crate::telemetry::request_times::RequestTimes;
 use crate::telemetry::warnings::WarningLog;
 
 /// The samples, oldest first.
@@ -35,6 +38,8 @@ struct NodeSample {
     at: u64,
     reads: Traffic,
     writes: Traffic,
+    queries: Traffic,
+    transactions: Traffic,
     /// The size of the files in the data directory.
     disk_used_bytes: u64,
     disk_free_bytes: Option<u64>,
@@ -61,7 +66,7 @@ pub(super) async fn show(caller: HttpCaller) -> Result<Json<Value>, Problem> {
 }
 
 /// Takes samples until the node ends, and logs the changes of its warnings.
-pub(super) async fn record(site: Arc<RouteState>, data_dir: PathBuf) {
+pub(super) async fn record(site: Arc<RouteState>, times: RequestTimes, data_dir: PathBuf) {
     let mut reads = Times::default();
     let mut writes = Times::default();
     let mut since = Instant::now();
@@ -71,6 +76,7 @@ pub(super) async fn record(site: Arc<RouteState>, data_dir: PathBuf) {
         let Some(metrics) = site.metrics(ClientKey::Unauthenticated(None, 0)).await else { return };
         warnings.follow(&metrics.status);
         let elapsed = std::mem::replace(&mut since, Instant::now()).elapsed();
+        let charted = times.take_charted();
         let path = data_dir.clone();
         let space = spawn_blocking(move || (used_bytes(&path), disk::free_bytes(&path).ok()));
         let Ok((disk_used_bytes, disk_free_bytes)) = space.await else { return };
@@ -84,6 +90,8 @@ pub(super) async fn record(site: Arc<RouteState>, data_dir: PathBuf) {
             at: site.web.time.now().0,
             reads: Traffic::of(&added(&reads, &now.reads), elapsed),
             writes: Traffic::of(&added(&writes, &now.writes), elapsed),
+            queries: Traffic::of(&charted.queries.buckets(), elapsed),
+            transactions: Traffic::of(&charted.transactions.buckets(), elapsed),
             disk_used_bytes,
             disk_free_bytes,
         });

@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use prometheus_client::registry::Registry;
+use shoal_core::cluster::ring::Rings;
 use shoal_core::node::NodeMetrics;
 use shoal_protocol::client::Status;
 use shoal_protocol::error::{RequestError, Resource};
@@ -97,6 +98,13 @@ impl RouteState {
         let (reply_to, receiver) = oneshot::channel();
         self.commands.send(client, RouteCommand::Metrics(reply_to)).await;
         receiver.await.ok()
+    }
+
+    /// Returns the rings of the active layouts; `None` if the node is stopping, or has no layout.
+    pub(super) async fn rings(&self, client: ClientKey) -> Option<Rings> {
+        let (reply_to, receiver) = oneshot::channel();
+        self.commands.send(client, RouteCommand::Rings(reply_to)).await;
+        receiver.await.ok()?
     }
 }
 

@@ -424,6 +424,9 @@ impl EventLoop {
             Event::Metrics { reply_to } => {
                 let _ = reply_to.send(self.node.metrics(now.instant));
             }
+            Event::Rings { reply_to } => {
+                let _ = reply_to.send(self.node.rings().cloned());
+            }
 
             // Links on which other nodes send requests to this one.
             Event::PeerHello { link, source, hello, verdict } => {

@@ -1,4 +1,4 @@
-//! Measures the duration and outcome of client requests for `/metrics`.
+//! Measures the duration and outcome of client requests for `/metrics` and the console.
 //!
 //! Shape: the event loop reports the begin and the response of each request. The results are shared
 //! with the code that exports them.
@@ -7,10 +7,11 @@
 //! if its client disconnects before the response.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 use shoal_core::node::ConnectionId;
 use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest, DataRequest};
@@ -22,19 +23,57 @@ use tracing::debug;
 
 /// Durations by operation and outcome. Clones share them.
 #[derive(Clone, Debug)]
-pub(crate) struct RequestTimes(Family<Labels, Histogram>);
+pub(crate) struct RequestTimes {
+    histograms: Family<Labels, Histogram>,
+    /// A `Histogram` can only be exported, not read. So the durations that the console's charts
+    /// need are counted here, too.
+    charted: Arc<Mutex<ChartedTimes>>,
+}
+
+/// The durations of the queries and transactions since they were last taken.
+#[derive(Debug, Default)]
+pub(crate) struct ChartedTimes {
+    pub(crate) queries: BucketCounts,
+    /// Includes snapshots, which are transactions that only read.
+    pub(crate) transactions: BucketCounts,
+}
+
+/// The number of durations in each bucket. The last bucket has no bound.
+#[derive(Debug, Default)]
+pub(crate) struct BucketCounts([u64; BOUNDS_COUNT + 1]);
+
+impl BucketCounts {
+    fn add(&mut self, took: Duration) {
+        self.0[bounds().take_while(|bound| took > *bound).count()] += 1;
+    }
+
+    /// Returns the upper bound of each bucket, and its count.
+    pub(crate) fn buckets(&self) -> Vec<(Option<Duration>, u64)> {
+        bounds().map(Some).chain([None]).zip(self.0).collect()
+    }
+}
+
+fn bounds() -> impl Iterator<Item = Duration> {
+    (0..BOUNDS_COUNT).map(|bucket| Duration::from_micros(250 << bucket))
+}
 
 type Labels = [(&'static str, &'static str); 2];
 
 impl RequestTimes {
     pub(crate) fn new() -> Self {
-        Self(Family::new_with_constructor(|| Histogram::new(exponential_buckets(250e-6, 2.0, 16))))
+        let histogram = || Histogram::new(bounds().map(|bound| bound.as_secs_f64()));
+        Self { histograms: Family::new_with_constructor(histogram), charted: Arc::default() }
     }
 
     /// Adds the metric `request_duration_seconds` to a registry.
     pub(crate) fn register(&self, registry: &mut Registry) {
         let help = "From a client's request to its response";
-        registry.register_with_unit("request_duration", help, Unit::Seconds, self.0.clone());
+        registry.register_with_unit(
+            "request_duration",
+            help,
+            Unit::Seconds,
+            self.histograms.clone(),
+        );
     }
 
     /// Counts a request that was refused before it was decoded.
@@ -42,8 +81,25 @@ impl RequestTimes {
         self.of("unread", error.code()).observe(0.0);
     }
 
+    /// Returns the durations for the charts since the previous call.
+    pub(crate) fn take_charted(&self) -> ChartedTimes {
+        std::mem::take(&mut self.lock_charted())
+    }
+
+    fn chart(&self, operation: &str, took: Duration) {
+        match operation {
+            "query" => self.lock_charted().queries.add(took),
+            "transaction" | "snapshot" => self.lock_charted().transactions.add(took),
+            _ => {}
+        }
+    }
+
+    fn lock_charted(&self) -> MutexGuard<'_, ChartedTimes> {
+        self.charted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn of(&self, operation: &'static str, outcome: &'static str) -> Histogram {
-        self.0.get_or_create_owned(&[("operation", operation), ("outcome", outcome)])
+        self.histograms.get_or_create_owned(&[("operation", operation), ("outcome", outcome)])
     }
 }
 
@@ -101,6 +157,7 @@ impl Meter {
                 .entry((operation, outcome))
                 .or_insert_with(|| self.times.of(operation, outcome));
             times.observe(took.as_secs_f64());
+            self.times.chart(operation, took);
             let connection = of.0.0;
             let request = of.1.0;
             let took_us = took.as_micros() as u64;
@@ -136,9 +193,8 @@ pub(crate) fn operation(request: &ClientRequest) -> &'static str {
             "conditional_write"
         }
         ClientRequest::Data(DataRequest::Propose(_)) => "get",
-        ClientRequest::Data(
-            DataRequest::Scan(_) | DataRequest::Find(_) | DataRequest::Backup(_),
-        ) => "scan",
+        ClientRequest::Data(DataRequest::Scan(_) | DataRequest::Backup(_)) => "scan",
+        ClientRequest::Data(DataRequest::Find(_)) => "query",
         ClientRequest::Data(DataRequest::Watch(_)) => "watch",
         ClientRequest::Batch(_) | ClientRequest::Data(DataRequest::Load(_)) => "batch",
         ClientRequest::Transaction(transaction) if transaction.is_read_only() => "snapshot",
@@ -154,11 +210,12 @@ pub(crate) fn operation(request: &ClientRequest) -> &'static str {
     }
 }
 
+/// Buckets with an upper bound. The last bound is 8.2 s; few requests take longer.
+const BOUNDS_COUNT: usize = 16;
+
 #[cfg(test)]
 mod tests {
     use shoal_protocol::error::Resource;
-
-    use std::time::Duration;
 
     use shoal_protocol::client::KeyspaceRequest;
 

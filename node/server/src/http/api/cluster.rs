@@ -2,6 +2,7 @@
 //! members, layouts, repair, and the history of a key.
 
 use axum::Json;
+use axum::extract::Path;
 use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
@@ -11,9 +12,9 @@ use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest, Keys
 use shoal_protocol::healing::RepairView;
 use shoal_storage::RowCounts;
 
-use super::{AddressedObject, HttpCaller, Problem, path};
+use super::{AddressedObject, HttpCaller, Problem, keyspaces, path};
 use crate::json::record::Name;
-use crate::json::reports::{self, ExplainedKey, RegionsDocument};
+use crate::json::reports::{self, ExplainedKey, RegionsDocument, RingDocument};
 
 pub(super) async fn status(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let response = caller.request(None, ClientRequest::Cluster(ClusterRequest::Status)).await?;
@@ -42,6 +43,22 @@ pub(super) async fn layouts(caller: HttpCaller) -> Result<Json<Value>, Problem> 
     let mut document = reports::layouts(&layouts);
     document["transfer"] = json!(reports::total_progress(&views(&caller).await?));
     Ok(Json(document))
+}
+
+/// Returns the primaries of each partition of a keyspace, and which of them change.
+pub(super) async fn ring(
+    caller: HttpCaller,
+    Path(name): Path<String>,
+) -> Result<Json<RingDocument>, Problem> {
+    caller.authorize(Some(Right::Read)).await?;
+    let keyspace = keyspaces::find(&caller, keyspaces::named(name)?).await?;
+    // A cluster that has a keyspace also has a layout.
+    let rings = caller.site.rings(caller.client()).await.ok_or_else(Problem::stopping)?;
+
+    // The other nodes are asked only for the progress of a rebalancing.
+    let views = if rings.older().is_empty() { Vec::new() } else { views(&caller).await? };
+    let document = move || RingDocument::new(&rings, keyspace.spec.class, &views);
+    Ok(Json(caller.compute(usize::MAX, document).await?))
 }
 
 pub(super) async fn regions(caller: HttpCaller) -> Result<Json<RegionsDocument>, Problem> {

@@ -2,7 +2,7 @@
 // address is shown with it.
 
 import { dataHref, fetchJson, query } from './api.js';
-import { card, faint, link, make, problem } from './dom.js';
+import { card, faint, link, make } from './dom.js';
 
 export const code = (text) => make('code', {}, text);
 export const groupLink = ({ id }) => link(`#/groups/${id}`, code(id));
@@ -38,21 +38,6 @@ export async function userId(text) {
     `${found.length === 0 ? 'no user has' : 'several users have'} the verified address “${text}”; find the id on the page Users`,
   );
 }
-
-// Returns a listener that runs one action at a time, and shows its result or its error in `place`.
-export const reporting =
-  (place, action) =>
-  async (...inputs) => {
-    if (place.ariaBusy) return;
-    place.ariaBusy = 'true';
-    try {
-      place.replaceChildren((await action(...inputs)) ?? '');
-    } catch (error) {
-      place.replaceChildren(problem(error));
-    }
-    place.ariaBusy = null;
-    place.scrollIntoView({ block: 'nearest' });
-  };
 
 // Links to the collections that grants name with `{user}` or `{group}`.
 export function dataCard(grants, placeholder, id) {

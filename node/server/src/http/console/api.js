@@ -64,6 +64,16 @@ export function encoded(name) {
     .join('');
 }
 
+// Returns the name for which a part of an address stands, as the API takes it.
+export function decoded(part) {
+  try {
+    return decodeURIComponent(part);
+  } catch {
+    const byte = (_, digits) => String.fromCharCode(parseInt(digits, 16));
+    return { base64: btoa(part.replace(/%([0-9a-f]{2})/gi, byte)) };
+  }
+}
+
 // Returns a part of an address as people read it.
 export function readable(part) {
   try {

@@ -1,6 +1,9 @@
 // The console: chooses the page by the fragment of the address, and asks for the state of the
 // cluster every few seconds. A page is a function that fills an element. It may return a function,
 // which then gets each new state.
+//
+// To add a page, list its function in `PAGES`, and its file in console.rs. `polled` of polling.js
+// keeps its content current; tenants.js is an example.
 
 import { fetchJson, hasToken, logIn, logOut, send } from './api.js';
 import { dataPage } from './data.js';
@@ -10,6 +13,7 @@ import { findings, nodesOf } from './health.js';
 import { nodesPage } from './nodes.js';
 import { overviewPage } from './overview.js';
 import { policyPage } from './policy.js';
+import { ringPage } from './ring.js';
 import { runbookPage } from './runbook.js';
 import { tenantsPage } from './tenants.js';
 import { usersPage } from './users.js';
@@ -17,15 +21,17 @@ import { usersPage } from './users.js';
 const EVERY_MS = 2000;
 // A node responds for itself at once, so a longer silence is worth telling.
 const STATUS_WITHIN_MS = 5000;
+// The pages by the first part of their address, in the order of the menu.
 const PAGES = {
-  '': overviewPage,
-  nodes: nodesPage,
-  data: dataPage,
-  users: usersPage,
-  groups: groupsPage,
-  policy: policyPage,
-  tenants: tenantsPage,
-  runbooks: runbookPage,
+  '': { title: 'Overview', fill: overviewPage },
+  nodes: { title: 'Nodes', fill: nodesPage },
+  ring: { title: 'Ring', fill: ringPage },
+  data: { title: 'Data', fill: dataPage },
+  users: { title: 'Users', fill: usersPage },
+  groups: { title: 'Groups', fill: groupsPage },
+  policy: { title: 'Policy', fill: policyPage },
+  tenants: { title: 'Tenants', fill: tenantsPage },
+  runbooks: { title: 'Runbooks', fill: runbookPage },
 };
 
 const find = (selector) => document.querySelector(selector);
@@ -42,14 +48,14 @@ async function open() {
   const section = Object.hasOwn(PAGES, name) ? name : '';
   for (const each of document.querySelectorAll('nav a'))
     each.ariaCurrent = each.hash === `#/${section}` ? 'page' : null;
-  document.title = `${find('header [aria-current]').textContent} · Shoal`;
+  document.title = `${PAGES[section].title} · Shoal`;
 
   // Each page has its own element, so that a late response for an earlier page is not shown.
   const page = make('div', { class: 'page' });
   find('main').replaceChildren(page);
   showState = undefined;
   try {
-    const show = await PAGES[section](page, parts, new URLSearchParams(parameters));
+    const show = await PAGES[section].fill(page, parts, new URLSearchParams(parameters));
     if (page.isConnected) showState = show;
     if (cluster) showState?.(cluster);
   } catch (error) {
@@ -134,6 +140,9 @@ async function look() {
   showState?.(cluster);
 }
 
+find('header nav').prepend(
+  ...Object.entries(PAGES).map(([name, { title }]) => link(`#/${name}`, title)),
+);
 find('#login').addEventListener('submit', (event) => {
   event.preventDefault();
   logIn(event.target.elements.token.value.trim());

@@ -3,30 +3,13 @@
 
 import { dataHref, encoded, fetchJson, query, readable } from './api.js';
 import { documents } from './documents.js';
-import {
-  bytes,
-  card,
-  faint,
-  form,
-  input,
-  link,
-  make,
-  number,
-  short,
-  table,
-  update,
-} from './dom.js';
+import { bytes, card, faint, form, input, link, make, number, short, table } from './dom.js';
+import { fileList, hasFiles } from './files.js';
 import { showIndexes } from './indexes.js';
 import { keyPage } from './key.js';
+import { keyspacesPage } from './keyspaces.js';
 import { paged } from './paging.js';
-import { totalsRemark } from './totals.js';
 import { tree } from './tree.js';
-
-const CONFLICTS = {
-  siblings: 'kept as siblings',
-  lww: 'the last one wins',
-  delete_wins: 'a delete wins, or else the last one',
-};
 
 export async function dataPage(page, parts, parameters) {
   const steps = [
@@ -37,7 +20,7 @@ export async function dataPage(page, parts, parameters) {
     to.length < parts.length ? [link(dataHref(to), text), faint(' / ')] : text,
   );
   page.append(make('h1', {}, trail));
-  if (parts.length === 0) return keyspaces(page);
+  if (parts.length === 0) return keyspacesPage(page);
 
   // The list is open to every token, also to one for a single collection.
   const keyspace = (await fetchJson('/v1/keyspaces')).find(
@@ -51,81 +34,40 @@ export async function dataPage(page, parts, parameters) {
   if (missing <= 0) return keyPage(page, keyspace, parts);
 
   const place = card(null);
-  const isAcross = missing === 2 && parameters.has('across');
-  const view = ['across', 'sizes'].find((name) => parameters.has(name));
-  const tab = (text, name) =>
-    make(
-      'a',
-      {
-        href: dataHref(parts) + (name ? `?${name}=true` : ''),
-        'aria-current': name === view && 'page',
-      },
-      text,
-    );
-  if (missing === 2)
-    place.append(
-      make(
-        'nav',
-        { class: 'tabs', 'aria-label': 'Views' },
-        tab('Collections'),
-        tab('Sizes', 'sizes'),
-        tab('All keys', 'across'),
-      ),
-    );
   page.append(place);
-  showIndexes(page, parts);
-  if (missing === 2 && !isAcross)
-    return collections(place, parts, parameters.get('prefix') ?? '', view === 'sizes');
-  return documents(
-    place,
-    { parts, isAcross, tools: !isAcross && opening('key', parts) },
-    parameters,
-  );
+  showIndexes(page, keyspace, parts);
+  if (missing === 2) return keyspaceViews(place, parts, parameters);
+  return collectionViews(place, parts, parameters);
 }
 
-async function keyspaces(page) {
-  // The sizes need the grant read:*.
-  let [all, held] = await Promise.all([
-    fetchJson('/v1/keyspaces'),
-    fetchJson('/v1/totals').catch(() => undefined),
-  ]);
-  if (all.length === 0) {
-    page.append(
-      card(
-        null,
-        'There is no keyspace yet. Create one with ',
-        make('code', {}, 'shoal keyspace create app --conflict siblings'),
-        '.',
-      ),
-    );
-    return;
+function keyspaceViews(place, parts, parameters) {
+  const view = ['across', 'sizes'].find((name) => parameters.has(name));
+  const views = [['Collections'], ['Sizes', 'sizes'], ['All keys', 'across']];
+  place.append(tabs(parts, views, view));
+  if (view === 'across') return documents(place, { parts, isAcross: true }, parameters);
+  return collections(place, parts, parameters.get('prefix') ?? '', view === 'sizes');
+}
+
+// Shows the keys of a collection, or of a keyspace without collections. Files come first where
+// there are some, because their chunks would fill the table of keys with megabytes.
+async function collectionViews(place, parts, parameters) {
+  // If the keys cannot be listed, their table says why.
+  if (parts.length === 2 && (await hasFiles(parts).catch(() => false))) {
+    // Every parameter belongs to the table of keys.
+    const view = parameters.size > 0 ? 'keys' : undefined;
+    place.append(tabs(parts, [['Files'], ['Keys', 'keys']], view));
+    if (!view) return fileList(place.appendChild(make('div')), parts);
   }
-  const cells = ({ name, n, conflict, consistent }) => {
-    const counts = held?.keyspaces.find(({ keyspace }) => keyspace === name);
-    const sizes =
-      typeof counts?.keys === 'number'
-        ? [number(counts.keys), bytes(counts.bytes)]
-        : [faint('–'), faint('–')];
-    return [
-      link(dataHref([encoded(name)]), name),
-      ...sizes,
-      n,
-      consistent ? 'serialized (consistent)' : CONFLICTS[conflict],
-    ];
+  return documents(place, { parts, tools: opening('key', parts) }, parameters);
+}
+
+// Returns links to the views of a page. Each has a text, and all but the first one a parameter.
+function tabs(parts, views, current) {
+  const tab = ([text, name]) => {
+    const href = dataHref(parts) + (name ? `?${name}=true` : '');
+    return make('a', { href, 'aria-current': name === current && 'page' }, text);
   };
-  const heads = ['Keyspace', 'Keys', 'Size of all replicas', 'Replicas', 'Concurrent writes'];
-  const place = page.appendChild(card(null));
-  const show = () =>
-    update(place, table(heads, all.map(cells), { id: 'keyspaces' }), held && totalsRemark(held));
-  show();
-  // The nodes count their latest writes a few seconds after they are asked.
-  return (
-    held &&
-    (async () => {
-      held = await fetchJson('/v1/totals').catch(() => held);
-      show();
-    })
-  );
+  return make('nav', { class: 'tabs', 'aria-label': 'Views' }, views.map(tab));
 }
 
 function collections(place, parts, prefix, sizes) {

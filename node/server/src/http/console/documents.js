@@ -57,6 +57,7 @@ export function documents(place, { parts, isAcross, tools }, parameters) {
         dataHref(parts) +
           query({
             across: isAcross,
+            keys: parameters.has('keys'),
             where: conditions.length > 0 && where,
             prefix,
             order,

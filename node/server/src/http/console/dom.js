@@ -1,6 +1,6 @@
 // Builds elements, and formats numbers. Text is never read as HTML.
 
-const SVG = new Set(['svg', 'path', 'line', 'circle', 'text']);
+const SVG = new Set(['svg', 'g', 'path', 'line', 'circle', 'text']);
 const FOCUSABLE = 'a, button, [tabindex]';
 
 const isShown = (child) => child !== null && child !== undefined && child !== false;
@@ -46,6 +46,16 @@ export const input = (name, label, attributes = {}) =>
     ...attributes,
   });
 
+// Returns a menu. `options` has the text for each value.
+export const choice = (name, options) =>
+  make(
+    'select',
+    { name },
+    Object.entries(options).map(([value, text]) => make('option', { value }, text)),
+  );
+export const labelled = (text, control) =>
+  make('label', { class: 'labelled' }, faint(text), control);
+
 // Shows the parts of a text that are between backticks as code.
 export const withCode = (text) =>
   text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? make('code', {}, part) : part));
@@ -68,6 +78,21 @@ export function form(submit, ...children) {
   };
   return make('form', { class: 'line', submit: listener }, children);
 }
+
+// Returns a listener that runs one action at a time, and shows its result or its error in `place`.
+export const reporting =
+  (place, action) =>
+  async (...inputs) => {
+    if (place.ariaBusy) return;
+    place.ariaBusy = 'true';
+    try {
+      place.replaceChildren((await action(...inputs)) ?? '');
+    } catch (error) {
+      place.replaceChildren(problem(error));
+    }
+    place.ariaBusy = null;
+    place.scrollIntoView({ block: 'nearest' });
+  };
 
 // Returns a row of a table. On a phone, each cell is shown with the head of its column.
 const row = (heads, cells) =>

@@ -7,7 +7,6 @@ import {
   orDash,
   pagesOf,
   policyIfAllowed,
-  reporting,
   userId,
   userLink,
 } from './access.js';
@@ -23,6 +22,7 @@ import {
   make,
   number,
   remark,
+  reporting,
   table,
 } from './dom.js';
 import { paged } from './paging.js';

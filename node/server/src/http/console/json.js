@@ -62,20 +62,24 @@ export function contents(record) {
   return type ? [{ type, source: value.source }] : [];
 }
 
-// Returns `{json}` with the text of a JSON value, or `{contentType, bytes, text}`. Binary data has
-// no `text`.
+// Returns `{json}` with the text of a JSON value, or `{contentType, base64, bytes, text}`. Binary
+// data has no `text`.
 export function registerValue(value) {
   const expiresAt = member(value, 'expires_at');
   if (value.members.has('json')) return { json: value.members.get('json').source, expiresAt };
   const contentType = member(value, 'content_type') ?? 'application/octet-stream';
-  const bytes = Uint8Array.from(atob(member(value, 'base64')), (byte) => byte.charCodeAt(0));
+  const base64 = member(value, 'base64');
+  const bytes = bytesOfBase64(base64);
   return {
     contentType,
+    base64,
     bytes,
     text: /^text\/|json|xml/.test(contentType) ? decoded(bytes) : undefined,
     expiresAt,
   };
 }
+
+export const bytesOfBase64 = (text) => Uint8Array.from(atob(text), (byte) => byte.charCodeAt(0));
 
 function decoded(bytes) {
   try {

@@ -4,6 +4,7 @@
 import { address, fetchJson, query, readable, send } from './api.js';
 import { button, card, make, problem, remark, sentence, short, update } from './dom.js';
 import { explanation } from './explain.js';
+import { fileCard, fileOf } from './files.js';
 import { contents, member, parse } from './json.js';
 import { creation, view } from './values.js';
 
@@ -15,9 +16,10 @@ const REPLACING = ['put', 'document', 'delete', 'set_remove', 'flag'];
 export async function keyPage(page, keyspace, parts) {
   const place = address(parts);
   const notice = make('div', { id: 'notice', role: 'status', tabindex: -1 });
-  const value = make('div', { id: 'value' });
+  const value = make('div', { id: 'value', class: 'page' });
   const origin = make('div', { id: 'origin' });
   const isConsistent = keyspace.consistent === true;
+  const preferences = {};
 
   async function show() {
     const found = (record) => ({ record, context: member(record, 'context') });
@@ -27,10 +29,14 @@ export async function keyPage(page, keyspace, parts) {
     const key = {
       ...changes(place, record, context, isConsistent),
       attempt,
+      preferences,
+      expiresAt: record && member(record, 'lifetime')?.expires_at,
       onlyRegisters: isConsistent,
       prefersDocuments: keyspace.conflict === 'delete_wins',
     };
+    const file = record && fileOf(parts, JSON.parse(record.source));
     value.replaceChildren(
+      ...(file ? [fileCard(file)] : []),
       record
         ? present(record, key, short(parts.map(readable).join('/'), 200))
         : card('This key does not exist', creation(key)),
@@ -149,8 +155,18 @@ function changes(place, record, context, isConsistent) {
     );
   }
 
+  // Writes a patch of patch.js. The context limits it to the values that the page has shown, and
+  // the lifetime keeps the expiry of the document and its fields.
+  async function patch({ operations, atomic }) {
+    if (operations.length === 0) return;
+    const others = JSON.stringify({ atomic, context, lifetime: member(record, 'lifetime') });
+    const body = `{"patch":[${operations.join(',')}],${others.slice(1)}`;
+    await request('POST', body, { 'content-type': 'application/json' });
+  }
+
   return {
     operate,
+    patch,
     put,
     remove: () => (isConsistent ? request('DELETE', undefined, seen) : operate('delete', 'true')),
   };

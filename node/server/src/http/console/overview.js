@@ -25,22 +25,10 @@ const zone = (role) => (role?.region ? `${role.region}/${role.zone}` : role?.zon
 
 export function overviewPage(page) {
   const charts = [
-    chart({
-      title: 'Throughput',
-      series: [
-        { name: 'reads', of: ({ reads }) => reads.per_second },
-        { name: 'writes', of: ({ writes }) => writes.per_second },
-      ],
-      format: (rate) => `${number(rate)}/s`,
-    }),
-    chart({
-      title: 'Latency: 99 % within',
-      series: [
-        { name: 'reads', of: ({ reads }) => reads.p99_ms },
-        { name: 'writes', of: ({ writes }) => writes.p99_ms },
-      ],
-      format: (ms) => `${number(ms)} ms`,
-    }),
+    throughputChart('Single keys', ['reads', 'writes']),
+    latencyChart(['reads', 'writes']),
+    throughputChart('Queries and transactions', ['queries', 'transactions']),
+    latencyChart(['queries', 'transactions']),
     chart({
       title: 'Disk',
       series: [{ name: 'used', of: (sample) => sample.disk_used_bytes }],
@@ -81,7 +69,7 @@ export function overviewPage(page) {
     if (history) charts.forEach(({ show }) => show(history));
     update(
       about,
-      `The charts show ${status.name} since its start, for one hour at most: its disk, and the reads and writes of single keys that clients sent to it.`,
+      `The charts show ${status.name} since its start, for one hour at most: its disk, and the requests that clients sent to it. Each page of a query counts as one.`,
     );
 
     const now = metrics && { at, replicas: replicaTimes(metrics) };
@@ -104,6 +92,21 @@ export function overviewPage(page) {
     earlier = now;
   };
 }
+
+// `kinds` are members of a sample in `/v1/history`.
+const throughputChart = (title, kinds) =>
+  chart({
+    title,
+    series: kinds.map((name) => ({ name, of: (sample) => sample[name].per_second })),
+    format: (rate) => `${number(rate)}/s`,
+  });
+
+const latencyChart = (kinds) =>
+  chart({
+    title: 'Latency: 99 % within',
+    series: kinds.map((name) => ({ name, of: (sample) => sample[name].p99_ms })),
+    format: (ms) => `${number(ms)} ms`,
+  });
 
 const name = (node) =>
   node.isOwn

@@ -1,8 +1,20 @@
 // The access policy, and what it lets a user do at an address.
 
-import { code, reporting, userId } from './access.js';
+import { code, userId } from './access.js';
 import { fetchJson } from './api.js';
-import { badge, card, faint, form, input, make, remark, sentence, table, withCode } from './dom.js';
+import {
+  badge,
+  card,
+  faint,
+  form,
+  input,
+  make,
+  remark,
+  reporting,
+  sentence,
+  table,
+  withCode,
+} from './dom.js';
 
 const SECTIONS = {
   issuer: ['Issuer', 'Setting', 'Value'],

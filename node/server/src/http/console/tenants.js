@@ -1,8 +1,8 @@
 // The page of tenants: what each credential uses of this node, where it is throttled, and the
 // storage quotas.
 
-import { fetchJson } from './api.js';
-import { badge, bytes, card, faint, make, number, problem, remark, table, update } from './dom.js';
+import { badge, bytes, card, faint, make, number, remark, table } from './dom.js';
+import { polled } from './polling.js';
 
 const HEADS = [
   'Credential',
@@ -46,22 +46,9 @@ export function tenantsPage(page) {
       ),
     ];
   };
-  const refresh = async (element, path, show) =>
-    update(element, await fetchJson(path).then(show, problem));
-
-  let isAsking = false;
-  return async ({ isLimited }) => {
-    // The node logs each refusal.
-    if (isLimited)
-      return update(page, problem({ message: 'this page needs a token with the grant read:*' }));
-    if (isAsking) return;
-    isAsking = true;
-    await Promise.all([
-      refresh(use, '/v1/tenants', showUse),
-      refresh(storage, '/v1/quotas', showQuotas),
-    ]);
-    isAsking = false;
-  };
+  const refreshUse = polled(use, '/v1/tenants', showUse);
+  const refreshQuotas = polled(storage, '/v1/quotas', showQuotas);
+  return () => Promise.all([refreshUse(), refreshQuotas()]);
 }
 
 function useRow(now, before, seconds) {

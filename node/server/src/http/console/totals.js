@@ -1,19 +1,7 @@
 // The keys, bytes and requests of the whole cluster.
 
-import { fetchJson } from './api.js';
-import {
-  bytes,
-  card,
-  counted,
-  faint,
-  make,
-  number,
-  problem,
-  remark,
-  table,
-  total,
-  update,
-} from './dom.js';
+import { bytes, card, counted, faint, make, number, remark, table, total } from './dom.js';
+import { polled } from './polling.js';
 
 export const totalsRemark = ({ nodes, responded }) =>
   remark(
@@ -29,7 +17,6 @@ export const totalsRemark = ({ nodes, responded }) =>
 export function totalsCard() {
   const content = make('div', { id: 'totals' });
   let earlier;
-  let isLoading = false;
 
   function show(totals) {
     const now = { ...totals, at: performance.now() };
@@ -42,24 +29,13 @@ export function totalsCard() {
       now.keyspaces.some(({ keys }) => keys === null) && 'at least ',
       number(total(now.keyspaces, ({ keys }) => keys ?? 0)),
     ];
-    update(
-      content,
-      table(
-        ['Keys', 'Size of all replicas', 'Reads', 'Writes'],
-        [[keys, bytes(now.bytes), rate('reads'), rate('writes')]],
-        { class: 'record' },
-      ),
-      totalsRemark(now),
-    );
+    const cells = [keys, bytes(now.bytes), rate('reads'), rate('writes')];
     earlier = now;
+    return [
+      table(['Keys', 'Size of all replicas', 'Reads', 'Writes'], [cells], { class: 'record' }),
+      totalsRemark(now),
+    ];
   }
 
-  function refresh() {
-    if (isLoading) return;
-    isLoading = true;
-    fetchJson('/v1/totals')
-      .then(show, (error) => update(content, problem(error)))
-      .finally(() => (isLoading = false));
-  }
-  return { element: card('Whole cluster', content), refresh };
+  return { element: card('Whole cluster', content), refresh: polled(content, '/v1/totals', show) };
 }

@@ -8,11 +8,10 @@ import {
   orDash,
   pagesOf,
   policyIfAllowed,
-  reporting,
   userLink,
 } from './access.js';
 import { fetchJson, query, send } from './api.js';
-import { button, card, faint, form, input, link, make, remark, table } from './dom.js';
+import { button, card, faint, form, input, link, make, remark, reporting, table } from './dom.js';
 import { paged } from './paging.js';
 import { checkCard } from './policy.js';
 

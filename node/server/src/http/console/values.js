@@ -15,6 +15,8 @@ import {
   table,
 } from './dom.js';
 import { parse, pretty } from './json.js';
+import { documentJson, hasConflicts, patchTo } from './patch.js';
+import { download, imagePreview, isImage } from './preview.js';
 
 // A larger value is cut until the person asks for all of it.
 const SHOWN_LENGTH_MAX = 20000;
@@ -27,11 +29,12 @@ const TEXT = 'text/plain; charset=utf-8';
 const VIEWS = { register, counter, flag, set, map };
 
 export function view(content, key, path = []) {
+  const isDocument = content.type === 'map' && path.length === 0;
   return make(
     'div',
     { class: `content ${content.type}` },
     path.length === 0 && make('h2', {}, title(content)),
-    VIEWS[content.type](content, key, path),
+    isDocument ? documentViews(content, key) : VIEWS[content.type](content, key, path),
   );
 }
 
@@ -75,6 +78,38 @@ export function creation(key, path) {
   return make('div', { class: 'stack' }, make('label', {}, 'Create it as ', choice), place);
 }
 
+// Documents.
+
+// Shows a document as JSON, or field by field with their types. `key.preferences` keeps that choice
+// when the key is read again.
+function documentViews(content, key) {
+  const place = make('div', { class: 'stack' });
+  const show = (name) => {
+    for (const tab of tabs) tab.ariaPressed = tab.textContent === name;
+    const shown = name === 'JSON' ? asJson(content, key) : map(content, key, []);
+    place.replaceChildren(...shown.filter(Boolean));
+  };
+  const choose = (name) => {
+    key.preferences.documentView = name;
+    show(name);
+  };
+  const tabs = ['JSON', 'Fields'].map((name) => button(name, () => choose(name)));
+
+  // Only the fields show all values of a conflict.
+  show(key.preferences.documentView ?? (hasConflicts(content.fields) ? 'Fields' : 'JSON'));
+  return [make('div', { class: 'tabs', role: 'group', 'aria-label': 'Views' }, tabs), place];
+}
+
+// Shows a document like a register with its JSON, whose editor writes a patch.
+function asJson({ fields }, key) {
+  const writer = { ...key, put: ({ json }) => key.patch(patchTo(fields, json)) };
+  return [
+    register({ values: [{ json: documentJson(fields), expiresAt: key.expiresAt }] }, writer, []),
+    hasConflicts(fields) && remark('Some fields have concurrent values. Fields shows all of them.'),
+    remark('An edit writes only the fields that you change. What others write meanwhile stays.'),
+  ];
+}
+
 // Registers.
 
 function register({ values }, key, path) {
@@ -101,28 +136,18 @@ function register({ values }, key, path) {
   return shown;
 }
 
-// Shows one value. Its bytes are only offered as a file, because a client's data must never run as
-// a page.
+// Shows one value. preview.js says why its bytes are never opened as they are.
 function plain(value) {
   const expiry = value.expiresAt && remark(`Expires ${new Date(value.expiresAt).toLocaleString()}`);
-  const download = () => {
-    const href = URL.createObjectURL(
-      new Blob([value.json ?? value.bytes], { type: 'application/octet-stream' }),
-    );
-    make('a', { href, download: 'value' }).click();
-    URL.revokeObjectURL(href);
-  };
   const text = textOf(value);
-  if (text === undefined)
+  if (text === undefined) {
+    const saving = button('Download', () => download([value.bytes], 'value'), { class: 'quiet' });
     return [
-      make(
-        'div',
-        { class: 'line' },
-        binary(value),
-        button('Download', download, { class: 'quiet' }),
-      ),
+      isImage(value.contentType) && imagePreview([value.bytes]),
+      make('div', { class: 'line' }, binary(value), saving),
       expiry,
     ];
+  }
 
   const box = make('pre', { class: 'value', tabindex: 0 }, short(text, SHOWN_LENGTH_MAX));
   const showAll = ({ target }) => {
@@ -345,7 +370,7 @@ function map({ fields }, key, path) {
     input('field', 'Name of a new field', { required: true }),
     make('button', { class: 'quiet' }, 'Add field'),
   );
-  return [portions('fields', fields, field), adding, place];
+  return [...portions('fields', fields, field), adding, place];
 }
 
 // Returns a list that shows its items in portions; an object can have hundreds of thousands.

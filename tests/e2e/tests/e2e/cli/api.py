@@ -657,6 +657,7 @@ def main():
         "status",
         "members",
         "layouts",
+        "keyspaces/app/ring",
         "history",
         "regions",
         "repair",
