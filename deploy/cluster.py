@@ -60,12 +60,13 @@ class Cluster(Process):
             node["address"] for node in json.loads(self.process.stdout.readline())["nodes"]
         ]
 
-    def run(self, *arguments):
+    def run(self, *arguments, input=""):
         """Returns the output of a command that has the operator's token."""
         return subprocess.run(
             [self.program, *arguments],
             cwd=self.place,
             check=True,
+            input=input,
             stdout=subprocess.PIPE,
             text=True,
         ).stdout

@@ -1,12 +1,15 @@
 #!/usr/bin/env python3
 """Tests the files in this directory: systemd accepts the service,
-Prometheus finds all metrics of the alerts and the dashboard in a cluster, and nginx serves a
-cluster over TLS. `scripts/setup deploy` installs the programs for this. $SHOAL_PROGRAM names the
-`shoal` binary. tests/kubernetes tests the Helm chart.
+Prometheus has data of a cluster for the alerts and for each panel of the dashboard, and nginx
+serves a cluster over TLS.
+
+`scripts/setup deploy` installs the programs for this. $SHOAL_PROGRAM names the `shoal` binary.
+tests/kubernetes tests the Helm chart.
 """
 
 import functools
 import json
+import math
 import pathlib
 import re
 import subprocess
@@ -17,11 +20,13 @@ import cluster
 
 DEPLOY = pathlib.Path(__file__).resolve().parent
 PROMETHEUS = DEPLOY / "prometheus"
+DASHBOARD = DEPLOY / "grafana/shoal.json"
+ROUNDS_COUNT_MAX = 300
 
 
 def dashboard_panels():
     """Returns all panels, also those in collapsed rows."""
-    outer = json.loads((DEPLOY / "grafana/shoal.json").read_text())["panels"]
+    outer = json.loads(DASHBOARD.read_text())["panels"]
     return outer + [inner for panel in outer for inner in panel.get("panels", [])]
 
 
@@ -57,30 +62,52 @@ class Files(unittest.TestCase):
         ]
         self.assertEqual(len(cells), len(set(cells)))
 
-    def test_prometheus_finds_all_metrics_of_alerts_and_dashboard_in_a_cluster(self):
-        panels = [
-            target["expr"] for panel in dashboard_panels() for target in panel.get("targets", [])
-        ]
-        panels = [
-            expr.replace("$job", "shoal").replace("$__rate_interval", "1m") for expr in panels
-        ]
-        metrics = set(
-            re.findall(r"shoal_\w+", " ".join(panels) + (PROMETHEUS / "alerts.yml").read_text())
-        )
+    def test_prometheus_has_data_for_each_alert_and_each_query_of_the_dashboard(self):
         with (
             tempfile.TemporaryDirectory() as place,
             cluster.Cluster(place, "--regions", "eu,us", "--nodes", "3") as shoal,
         ):
             token = shoal.run("token", "create", "prometheus", "--grant", "read:*")
-            shoal.run("put", "app/users/ada", "1", "--level", "each")
-            shoal.run("get", "app/users/ada", "--level", "each")
+            shoal.run("backup", "init", "backups")
+            shoal.run("backup", "create", "backups")
             with cluster.Prometheus(place, PROMETHEUS, shoal.addresses, token) as prometheus:
                 prometheus.until_all_are_read(len(shoal.addresses))
+                self.check_dashboard(shoal, prometheus)
+
+                metrics = set(re.findall(r"shoal_\w+", (PROMETHEUS / "alerts.yml").read_text()))
                 missing = [metric for metric in sorted(metrics) if not prometheus.query(metric)]
                 # This one has a sample for each node that stalls tombstone GC, so none here.
                 self.assertEqual(missing, ["shoal_horizon_awaited_days"])
-                for expression in panels:
-                    prometheus.query(expression)
+
+    def check_dashboard(self, shoal, prometheus):
+        """Checks that the dashboard finds the cluster, and that each query draws a line."""
+        variables = json.loads(DASHBOARD.read_text())["templating"]["list"]
+        query = next(variable["query"] for variable in variables if variable["name"] == "job")
+        metric, label = re.fullmatch(r"label_values\((\w+), (\w+)\)", query).groups()
+        self.assertEqual({one["metric"][label] for one in prometheus.query(metric)}, {"shoal"})
+
+        # A rate needs requests between two scrapes, so the clients go on until all lines are there.
+        # The rounds are limited only to end a test that would otherwise hang.
+        targets = [
+            (panel["title"], target)
+            for panel in dashboard_panels()
+            for target in panel.get("targets", [])
+        ]
+        for _ in range(ROUNDS_COUNT_MAX):
+            send_each_kind_of_request(shoal)
+            targets = [
+                (title, target) for title, target in targets if not draws(prometheus, target)
+            ]
+            if not targets:
+                break
+        self.assertEqual(targets, [])
+
+        # A panel with several operations draws a line even if it lacks one of them.
+        panel = next(
+            one for one in dashboard_panels() if one["title"] == "Queries and transactions"
+        )
+        lines = prometheus.query(expression_of(panel["targets"][0]))
+        self.assertEqual({line["metric"]["operation"] for line in lines}, {"query", "transaction"})
 
     def test_a_proxy_serves_requests_events_and_websockets_over_tls(self):
         with tempfile.TemporaryDirectory() as place, cluster.Cluster(place) as shoal:
@@ -150,6 +177,30 @@ class Files(unittest.TestCase):
                     "GET", "/v1/data/app/shop/tags?r=3", {"Origin": f"https://{nginx.address}"}
                 )
                 self.assertGreater(len(response.headers["Shoal-Context"]), 3 << 10)
+
+
+def send_each_kind_of_request(shoal):
+    shoal.run("put", "docs/users/ada", '{"age":36}', "--level", "each")
+    shoal.run("get", "docs/users/ada", "--level", "each")
+    shoal.run("find", "docs/users", "--where", "age=36")
+    shoal.run("transaction", input='[{"at": "core/accounts/ada", "add": 1}]')
+
+
+def expression_of(target):
+    """Returns a panel's query as Grafana sends it."""
+    return target["expr"].replace("$job", "shoal").replace("$__rate_interval", "1m")
+
+
+def draws(prometheus, target):
+    """Returns whether a panel's query has a number to show. Its legend must tell all lines apart."""
+    # The panel leaves out the certificates that nodes issue themselves, and these have no others.
+    expression = expression_of(target).replace(" < 100 * 365 * 86400", "")
+    lines = prometheus.query(expression)
+
+    labels = re.findall(r"{{(\w+)}}", target["legendFormat"])
+    legends = {tuple(line["metric"][label] for label in labels) for line in lines}
+    assert len(legends) == len(lines), f"lines of {expression} have the same legend"
+    return any(math.isfinite(float(line["value"][1])) for line in lines)
 
 
 def request_with(nginx, token, method, path, headers, body=None):
