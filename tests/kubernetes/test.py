@@ -285,14 +285,15 @@ class Cluster(unittest.TestCase):
             [(f"shoal-{number}", "0") for number in range(3)],
         )
 
-    def test_the_backup_jobs_make_a_backup_that_can_be_restored(self):
-        never = [f"backup.{command}.schedule=@yearly" for command in ["create", "prune", "verify"]]
+    def test_the_continuous_backup_can_be_verified_and_restored(self):
         release = self.install(
             "backup.enabled=true",
             "backup.repository=/backups/shoal",
             "backup.existingClaim=backups",
-            *never,
+            "backup.verify.schedule=@yearly",
         )
+        # The pod waits for its Secret and its volume, so its first backup has these keys.
+        keys = self.fill()
         url, token = (
             release.shoal("connect-info"),
             release.shoal("token", "create", "backups", "--grant", "read:*"),
@@ -309,19 +310,23 @@ class Cluster(unittest.TestCase):
                 "resources": {"requests": {"storage": "1Gi"}},
             },
         )
-        keys = self.fill()
-        for command in ["init", "create", "prune", "verify"]:
-            release.kubectl("create", "job", command, f"--from=cronjob/shoal-backup-{command}")
-            until(
-                f"the end of {command}",
-                lambda: bool({"succeeded", "failed"} & set(release.get("job", command)["status"])),
-            )
-            self.assertIn(
-                "succeeded",
-                release.get("job", command)["status"],
-                release.kubectl("logs", f"job/{command}"),
-            )
+        until(
+            "the time of a backup",
+            lambda: min(release.metric("shoal_last_backup_timestamp_seconds")) > 0,
+        )
+        release.kubectl("create", "job", "verify", "--from=cronjob/shoal-backup-verify")
+        until(
+            "the end of verify",
+            lambda: bool({"succeeded", "failed"} & set(release.get("job", "verify")["status"])),
+        )
+        self.assertIn(
+            "succeeded",
+            release.get("job", "verify")["status"],
+            release.kubectl("logs", "job/verify"),
+        )
 
+        # A further backup would be of the cluster without the keyspace.
+        release.kubectl("delete", "deployment/shoal-backup", "--cascade=foreground")
         volume = release.get("pv", release.get("pvc/backups")["spec"]["volumeName"])["spec"][
             "local"
         ]["path"]
@@ -336,10 +341,6 @@ class Cluster(unittest.TestCase):
             f"{volume}/shoal",
         )
         self.assertEqual(release.keys(), keys)
-        until(
-            "the time of the backup",
-            lambda: min(release.metric("shoal_last_backup_timestamp_seconds")) > 0,
-        )
 
 
 if __name__ == "__main__":

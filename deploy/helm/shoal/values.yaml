@@ -60,10 +60,10 @@ backup:
   # An existing Secret with SHOAL_URL, SHOAL_TOKEN and, for S3, the AWS_* variables. Default:
   # RELEASE-backup.
   secretName: ""
-  # One CronJob for each of these commands of `shoal backup`.
-  # Without --jobs, the memory of `create` would follow the processors of the host.
-  create: { schedule: "17 * * * *", args: [--jobs=4] }
-  prune: { schedule: "47 * * * *", args: [--keep-full=2, --keep-days=14] }
+  # Options of `shoal backup run`, which makes a backup each minute and deletes old ones.
+  # Without --jobs, its memory would follow the processors of the host.
+  args: [--jobs=4]
+  # A CronJob that reads all files, and fails if one is damaged.
   verify: { schedule: "40 3 * * 0", args: [--all] }
   resources:
     requests: { cpu: 100m, memory: 256Mi }

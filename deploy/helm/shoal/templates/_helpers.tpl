@@ -9,6 +9,11 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: node
 {{- end }}
 
+{{- define "shoal.backupLabels" -}}
+{{ include "shoal.labels" . }}
+app.kubernetes.io/component: backup
+{{- end }}
+
 {{/* What all pods share. With "shoal.container", it meets the Pod Security Standard `restricted`. */}}
 {{- define "shoal.pod" -}}
 automountServiceAccountToken: false
@@ -35,6 +40,34 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: { drop: [ALL] }
+{{- end }}
+
+{{/* A pod that runs a command of `shoal backup`. Takes a list of the root context, the command and its options. */}}
+{{- define "shoal.backupPod" -}}
+{{- $root := index . 0 }}
+{{- $command := index . 1 }}
+{{- $backup := $root.Values.backup }}
+{{- $repository := required "backup.repository is missing" $backup.repository -}}
+{{ include "shoal.pod" $root }}
+containers:
+  - name: {{ $command }}
+    {{- include "shoal.container" $root | nindent 4 }}
+    args: {{ concat (list "backup" $command $repository) (index . 2) | toJson }}
+    envFrom: [{ secretRef: { name: {{ $backup.secretName | default (print $root.Release.Name "-backup") | quote }} } }]
+    resources: {{ toJson $backup.resources }}
+    volumeMounts:
+      - { name: tmp, mountPath: /tmp }
+      {{- if hasPrefix "/" $repository }}
+      - { name: backups, mountPath: /backups }
+      {{- end }}
+volumes:
+  # Commands keep their temporary files here, since the root filesystem is read-only.
+  - { name: tmp, emptyDir: {} }
+  {{- if hasPrefix "/" $repository }}
+  - name: backups
+    persistentVolumeClaim:
+      claimName: {{ required "a repository below /backups needs backup.existingClaim" $backup.existingClaim | quote }}
+  {{- end }}
 {{- end }}
 
 {{/* Every name under which DNS finds the Service or the pod. A node serves only these, and has them in its certificate. */}}

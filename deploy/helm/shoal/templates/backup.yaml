@@ -1,40 +1,47 @@
 {{- $backup := .Values.backup }}
 {{- if $backup.enabled }}
-{{- $repository := required "backup.repository is missing" $backup.repository }}
-{{- /* `init` is suspended and run by hand, so that a wrong or emptied repository is an error. */}}
-{{- range $command, $job := set (pick $backup "create" "prune" "verify") "init" (dict "schedule" "@yearly" "args" list) }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ .Release.Name }}-backup
+  labels: {{- include "shoal.labels" . | nindent 4 }}
+spec:
+  replicas: 1
+  # A repository has one writer, so the old pod must end before the new one starts.
+  strategy: { type: Recreate }
+  selector:
+    matchLabels: {{- include "shoal.backupLabels" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "shoal.backupLabels" . | nindent 8 }}
+    spec:
+      {{- include "shoal.backupPod" (list . "run" (prepend $backup.args "--init")) | nindent 6 }}
 ---
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ $.Release.Name }}-backup-{{ $command }}
-  labels: {{- include "shoal.labels" $ | nindent 4 }}
+  name: {{ .Release.Name }}-backup-verify
+  labels: {{- include "shoal.labels" . | nindent 4 }}
 spec:
-  schedule: {{ quote $job.schedule }}
-  suspend: {{ eq $command "init" }}
+  schedule: {{ quote $backup.verify.schedule }}
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
       backoffLimit: 0
       template:
         metadata:
-          labels: {{- include "shoal.labels" $ | nindent 12 }}
-            app.kubernetes.io/component: backup
+          labels: {{- include "shoal.labels" . | nindent 12 }}
+            app.kubernetes.io/component: backup-verify
         spec:
-          {{- include "shoal.pod" $ | nindent 10 }}
+          {{- include "shoal.backupPod" (list . "verify" $backup.verify.args) | nindent 10 }}
           restartPolicy: Never
-          containers:
-            - name: {{ $command }}
-              {{- include "shoal.container" $ | nindent 14 }}
-              args: {{ concat (list "backup" $command $repository) $job.args | toJson }}
-              envFrom: [{ secretRef: { name: {{ $backup.secretName | default (print $.Release.Name "-backup") | quote }} } }]
-              resources: {{ toJson $backup.resources }}
-          {{- if hasPrefix "/" $repository }}
-              volumeMounts: [{ name: backups, mountPath: /backups }]
-          volumes:
-            - name: backups
-              persistentVolumeClaim:
-                claimName: {{ required "a repository below /backups needs backup.existingClaim" $backup.existingClaim | quote }}
+          {{- if hasPrefix "/" $backup.repository }}
+          # Most volumes can be mounted on only one machine at a time.
+          affinity:
+            podAffinity:
+              requiredDuringSchedulingIgnoredDuringExecution:
+                - topologyKey: kubernetes.io/hostname
+                  labelSelector:
+                    matchLabels: {{- include "shoal.backupLabels" . | nindent 22 }}
           {{- end }}
-{{- end }}
 {{- end }}
