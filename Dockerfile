@@ -17,7 +17,7 @@ COPY --from=certificates /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 ARG SOURCE_DATE_EPOCH
 RUN groupadd -g 10001 shoal && \
     useradd -u 10001 -g shoal -d /var/lib/shoal -s /usr/sbin/nologin shoal && \
-    install -d -o shoal -g shoal -m 700 /var/lib/shoal /secret
+    install -d -o shoal -g shoal -m 700 /var/lib/shoal /secret /backups
 USER 10001:10001
 ENV SHOAL_DATA_DIR=/var/lib/shoal SHOAL_SECRET_FILE=/secret/cluster
 # Commands in the container store their sessions outside of the data volume, because that may be

@@ -2,8 +2,15 @@
 #
 #   docker compose up                      starts them, and prints links, the cluster's URL and a
 #                                          first command
-#   echo COMPOSE_PROFILES=five >> .env     makes later commands, including `down`, cover five nodes
 #
+# Profiles add to that. List them in the file `.env`, as in COMPOSE_PROFILES=backup,monitoring, so
+# that all commands cover them, including `down`:
+#
+#   five          two more nodes
+#   backup        a backup each minute, into a volume or S3
+#   monitoring    Grafana at 127.0.0.1:3000, and Prometheus at 127.0.0.1:9090
+#
+# docs/operations/operating.md#with-docker-compose lists the other variables of `.env`.
 # deploy/compose/docker-compose.scale.yml starts any number of nodes, for programs in containers.
 #
 # Nodes talk to each other on the network `ring`, and to clients on `edge`. So clients still reach a
@@ -11,9 +18,15 @@
 # The cluster secret is $SHOAL_CLUSTER_SECRET; without that, one is created at the first start and
 # kept in a volume.
 
+# By default, Docker keeps the log of a container until the disk is full.
+x-logging: &logging
+  driver: json-file
+  options: { max-size: 20m, max-file: "5" }
+
 x-image: &image
   build: { context: ., target: "${SHOAL_BUILD_TARGET:-runtime}" }
   image: "shoal:${SHOAL_TAG:-dev}"
+  logging: *logging
 
 x-node: &node
   <<: *image
@@ -31,6 +44,24 @@ x-environment: &environment
   # Allows pages that were loaded from one node to use the others, and pages that you develop on
   # this machine.
   SHOAL_WEB_ORIGINS: http://127.0.0.1:*,http://localhost:*,https://127.0.0.1:*,https://localhost:*
+  # A variable without a value is passed on from the shell or from `.env`, if it is set there.
+  SHOAL_LOG:
+  SHOAL_CLUSTER_ID:
+
+# For the containers that run commands as the cluster's operator.
+x-operator: &operator
+  # Without a URL, commands connect to these addresses.
+  SHOAL_ADVERTISE_CLIENT: n1:7400,n2:7401,n3:7402
+
+# For the containers that write or read backups.
+x-s3: &s3
+  AWS_ACCESS_KEY_ID:
+  AWS_SECRET_ACCESS_KEY:
+  AWS_SESSION_TOKEN:
+  AWS_REGION:
+  AWS_ENDPOINT_URL:
+
+x-backups: &backups "${SHOAL_BACKUP_VOLUME:-backups}:/backups"
 
 services:
   secret:
@@ -118,8 +149,7 @@ services:
     <<: *node
     depends_on: [n1, n2, n3]
     environment:
-      # Without a URL, commands connect to these addresses.
-      SHOAL_ADVERTISE_CLIENT: n1:7400,n2:7401,n3:7402
+      <<: [*operator, *s3]
       LOG_TOKEN: "${SHOAL_LOG_TOKEN:-on}"
       KEYSPACES: |
         app --conflict siblings
@@ -165,7 +195,75 @@ services:
         sleep infinity & wait
     healthcheck: { test: [CMD, test, -e, /tmp/greeted], start_period: 2m }
     working_dir: /mnt
-    volumes: ["secret:/secret:ro", "./examples:/mnt/examples:ro"]
+    volumes: ["secret:/secret:ro", "./examples:/mnt/examples:ro", *backups]
+    networks: [edge]
+
+  # Keeps making backups (docs/runbooks/restoring.md#with-compose). Commands in `cli` reach the same
+  # repository.
+  backup:
+    <<: *node
+    profiles: [backup]
+    depends_on: { cli: { condition: service_healthy } }
+    environment:
+      <<: [*operator, *s3]
+    command: [backup, run, "${SHOAL_BACKUP_REPOSITORY:-/backups/shoal}", --init]
+    # The check of the image asks a node, and would say nothing about backups.
+    healthcheck: { disable: true }
+    volumes: ["secret:/secret:ro", *backups]
+    networks: [edge]
+
+  # Gives Prometheus a token that can only read, in place of that of the previous start. It runs as
+  # root to hand the file to the user of Prometheus.
+  prometheus-token:
+    <<: *image
+    profiles: [monitoring]
+    depends_on: { cli: { condition: service_healthy } }
+    user: root
+    environment: *operator
+    entrypoint: [sh, -ec]
+    command:
+      - |
+        tokens=$$(shoal token list)
+        for id in $$(echo "$$tokens" | awk '$$2 == "compose-prometheus" { print $$1 }'); do shoal token revoke "$$id"; done
+        umask 077
+        shoal token create compose-prometheus --grant 'read:*' >/token/prometheus
+        chown nobody /token/prometheus
+    healthcheck: { disable: true }
+    volumes: ["secret:/secret:ro", "prometheus-token:/token"]
+    networks: [edge]
+
+  prometheus:
+    image: prom/prometheus:v3.5.0
+    profiles: [monitoring]
+    depends_on: { prometheus-token: { condition: service_completed_successfully } }
+    restart: unless-stopped
+    logging: *logging
+    ports: ["127.0.0.1:9090:9090"]
+    volumes:
+      - ./deploy/compose/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ./deploy/prometheus/alerts.yml:/etc/prometheus/alerts.yml:ro
+      - prometheus-token:/token:ro
+      - prometheus:/prometheus
+    networks: [edge]
+
+  # Every program of this machine can see the dashboard. Both ways to log in are off, because the
+  # account `admin` has a well-known password.
+  grafana:
+    image: grafana/grafana:12.1.0
+    profiles: [monitoring]
+    depends_on: [prometheus]
+    restart: unless-stopped
+    logging: *logging
+    environment:
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_AUTH_DISABLE_LOGIN_FORM: "true"
+      GF_AUTH_BASIC_ENABLED: "false"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/shoal.json
+    ports: ["127.0.0.1:3000:3000"]
+    volumes:
+      - ./deploy/compose/grafana/datasources.yml:/etc/grafana/provisioning/datasources/shoal.yml:ro
+      - ./deploy/compose/grafana/dashboards.yml:/etc/grafana/provisioning/dashboards/shoal.yml:ro
+      - ./deploy/grafana:/etc/grafana/dashboards:ro
     networks: [edge]
 
 networks:
@@ -179,3 +277,6 @@ volumes:
   n3:
   n4:
   n5:
+  backups:
+  prometheus-token:
+  prometheus:

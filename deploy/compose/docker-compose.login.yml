@@ -17,6 +17,7 @@ services:
     image: "shoal:${SHOAL_TAG:-dev}"
     command: [dev, login, --policy, /policy.toml, --listen, "0.0.0.0:7399", --via, "n1:7400"]
     restart: unless-stopped
+    logging: { driver: json-file, options: { max-size: 20m, max-file: "5" } }
     depends_on: { n1: { condition: service_healthy } }
     healthcheck: { disable: true }
     ports: ["127.0.0.1:7399:7399"]

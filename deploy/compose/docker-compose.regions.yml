@@ -14,6 +14,7 @@ x-node: &node
   build: { context: ../.., target: "${SHOAL_BUILD_TARGET:-runtime}" }
   image: "shoal:${SHOAL_TAG:-dev}"
   restart: unless-stopped
+  logging: { driver: json-file, options: { max-size: 20m, max-file: "5" } }
   depends_on: { secret: { condition: service_completed_successfully } }
   networks: [edge]
 
@@ -23,6 +24,7 @@ x-environment: &environment
   SHOAL_EXPECT: "9"
   SHOAL_TRUSTED_PROXIES: 172.16.0.0/12,192.168.0.0/16,10.0.0.0/8
   SHOAL_WEB_ORIGINS: http://127.0.0.1:*,http://localhost:*,https://127.0.0.1:*,https://localhost:*
+  SHOAL_LOG:
 
 services:
   secret:

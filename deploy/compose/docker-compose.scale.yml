@@ -23,9 +23,11 @@ services:
     build: { context: ../.., target: "${SHOAL_BUILD_TARGET:-runtime}" }
     image: "shoal:${SHOAL_TAG:-dev}"
     restart: unless-stopped
+    logging: { driver: json-file, options: { max-size: 20m, max-file: "5" } }
     depends_on: { secret: { condition: service_completed_successfully } }
     environment:
       SHOAL_LISTEN: 0.0.0.0:7400
+      SHOAL_LOG:
       SHOAL_SEEDS: node:7400
       SHOAL_EXPECT: "${SHOAL_EXPECT:-3}"
       SHOAL_TRUSTED_PROXIES: 172.16.0.0/12,192.168.0.0/16,10.0.0.0/8
