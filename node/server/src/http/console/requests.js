@@ -1,29 +1,14 @@
 // The page of the costliest requests in the whole cluster, as `shoal top` prints them.
 
-import { fetchJson } from './api.js';
-import { card, faint, link, make, number, problem, remark, table, update } from './dom.js';
+import { card, faint, link, make, number, remark, table } from './dom.js';
+import { polled } from './polling.js';
 
 const HEADS = ['Request', 'Total', 'Count', 'Slowest', 'Examined', 'Returned', 'Index', 'By'];
 
 export function requestsPage(page) {
   const costs = make('div', { id: 'costs' });
   page.append(make('h1', { class: 'unseen' }, 'Requests'), card('Costliest requests', costs));
-
-  // The node logs each refusal, so the page does not ask again after one.
-  let isRefused = false;
-  let isAsking = false;
-  return async () => {
-    if (isRefused || isAsking) return;
-    isAsking = true;
-    try {
-      update(costs, showCosts(await fetchJson('/v1/top')));
-    } catch (error) {
-      isRefused = error.code === 'forbidden';
-      const needsAdmin = { message: 'this page needs a token with the grant admin:*' };
-      update(costs, problem(isRefused ? needsAdmin : error));
-    }
-    isAsking = false;
-  };
+  return polled(costs, '/v1/top', showCosts);
 }
 
 function showCosts({ shapes, silent_nodes: silentNodes }) {
