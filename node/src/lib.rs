@@ -129,7 +129,7 @@ enum Command {
     /// Create, list, verify or prune backups, in a directory or in S3.
     #[command(subcommand)]
     Backup(bulk::backup::Command),
-    /// Write a backup into keyspaces that do not exist yet or are empty.
+    /// Take a cluster, a keyspace or a collection back to a backup.
     Restore(bulk::backup::RestoreArgs),
     /// Send the writes with an unknown outcome again; each is applied once.
     Repeat,

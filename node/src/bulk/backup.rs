@@ -4,17 +4,20 @@
 //! A backup is not a copy of a node's files: it has plain records, which are read through a quorum.
 //! Shape: a *repository* is a directory or a prefix in S3. It holds *chains*: a full backup, and
 //! incremental ones that each build on the one before. `create` reads each `partition` into a
-//! `writer`, and publishes the `manifest` last. `restore` writes the `merge` of a chain as new
-//! objects, so old clients hold no causal history of them.
+//! `writer`, and publishes the `manifest` last. `continuous` does so each minute, and shortens the
+//! chain by `compaction`. `restore` writes the `merge` of a chain as new objects, so old clients
+//! hold no causal history of them.
 //! Source: docs/design/backups.md, docs/formats/backup.md.
 //! Invariants: an interrupted backup or restore continues and counts nothing twice; a restore
 //! writes nothing if a file that it needs is missing or altered.
 
 mod catalog;
 mod chain;
+mod compaction;
+mod continuous;
 mod create;
+mod hold;
 mod indexes;
-
 mod lock;
 mod manifest;
 mod merge;
@@ -34,8 +37,11 @@ use std::slice;
 use indicatif::HumanBytes;
 use serde_json::json;
 use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::time::WallTime;
 use shoal_server::os::clock::wall_time;
 use shoal_server::os::private_files;
+use time::OffsetDateTime;
+use time::format_description::well_known::{Iso8601, Rfc3339};
 
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
@@ -44,8 +50,9 @@ use crate::terminal::failure::{DAMAGED, Failure, INCOMPLETE};
 use crate::terminal::output::{Output, note, plural_as};
 use crate::terminal::progress;
 use catalog::{BackupSummary, Catalog};
-use chain::Chain;
-use manifest::RecordCounts;
+use chain::{Chain, Selection};
+use hold::Hold;
+use manifest::{BackupId, RecordCounts};
 use merge::MergedRecords;
 use repository::{Location, Repository};
 
@@ -54,7 +61,7 @@ pub(crate) use restore::{Args as RestoreArgs, run as restore};
 /// Create, list, verify or prune backups, in a directory or in S3.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Make a new repository. No other command does, so a disk that is not mounted is an error.
+    /// Make a new repository. Other commands need one, so a disk that is not mounted is an error.
     Init(Location),
     /// Add a backup to a repository while the cluster is in use: a full one at first, then only the
     /// changes.
@@ -64,6 +71,12 @@ pub(crate) enum Command {
     /// wait for three seconds. It contains no access tokens, signing keys or cluster secret. The
     /// same command continues an interrupted backup.
     Create(create::Args),
+    /// Keep running, and add a backup each minute, for `shoal restore --at TIME`.
+    ///
+    /// Full backups are made beside the incremental ones. Each hour, the command merges that hour's
+    /// backups and deletes old ones. It reports a failure and tries again. SIGTERM ends it, and the
+    /// next run continues.
+    Run(continuous::Args),
     /// List the backups of a repository, and check that their files are present.
     List(Location),
     /// Read a backup with those that it builds on, and compare every file with its digest.
@@ -71,7 +84,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         choice: BackupChoice,
         /// Verify all backups of the repository.
-        #[arg(long, conflicts_with = "backup")]
+        #[arg(long, conflicts_with_all = ["backup", "at"])]
         all: bool,
     },
     /// Print the records that a backup has of a keyspace, as NDJSON in key order. This needs no
@@ -100,6 +113,19 @@ pub(crate) struct BackupChoice {
     /// The id of the backup, or its number [default: the latest].
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
+    /// Take the last backup that ended before this time, such as 2026-12-31T09:41:00Z or
+    /// 2026-12-31T10:41+01:00.
+    #[arg(long, value_name = "TIME", conflicts_with = "backup", value_parser = parse_time)]
+    at: Option<WallTime>,
+}
+
+impl BackupChoice {
+    async fn choose(&self, repository: &Repository) -> Result<BackupId, Failure> {
+        match self.at {
+            Some(time) => repository.last_before(time).await.map_err(hint_at_intact),
+            None => repository.choose(self.backup.as_deref()).await,
+        }
+    }
 }
 
 pub(crate) async fn run(
@@ -112,6 +138,7 @@ pub(crate) async fn run(
             location.init().await.map(|new| note(format_args!("created repository {new}")))
         }
         Command::Create(args) => create::run(args, connect, out).await,
+        Command::Run(args) => continuous::run(args, connect, out).await,
         Command::List(location) => list(&location.open().await?, out).await,
         Command::Verify { choice, all } => verify(&choice, all, out).await,
         Command::Export { choice, keyspace } => {
@@ -153,12 +180,15 @@ fn hint_at_intact(failure: Failure) -> Failure {
 
 async fn verify(choice: &BackupChoice, all: bool, out: &mut Output) -> Result<(), Failure> {
     let repository = choice.location.open().await?;
-    let id = repository.choose(choice.backup.as_deref()).await?;
-    let mut catalog = Catalog::read(&repository, (!all).then_some(&id)).await?;
-    catalog.verify(&repository).await?;
+    let id = choice.choose(&repository).await?;
+    let read = async {
+        let mut catalog = Catalog::read(&repository, (!all).then_some(&id)).await?;
+        catalog.verify(&repository).await.map(|()| catalog)
+    };
+    let catalog = Hold::during(&repository, read).await?;
     if let Some(damage) = catalog.damage() {
         note_damage(&catalog.backups);
-        let hint = if choice.backup.is_some() {
+        let hint = if choice.backup.is_some() || choice.at.is_some() {
             CHOOSE_INTACT
         } else if catalog.backups.last().is_some_and(|latest| latest.damage.is_none()) {
             "the latest backup is intact; `shoal backup prune` deletes old chains"
@@ -184,17 +214,36 @@ async fn export(
     out: &mut Output,
 ) -> Result<(), Failure> {
     let repository = choice.location.open().await?;
-    let id = repository.choose(choice.backup.as_deref()).await?;
-    let chain = Chain::read(&repository, &id, slice::from_ref(keyspace)).await?;
-    chain.verify(&repository).await?;
-    for content in &chain.keyspaces {
-        let mut records = MergedRecords::start(&repository, content, scratch_dir()?);
-        while let Some(batch) = records.next().await? {
-            String::from_utf8_lossy(&batch).lines().try_for_each(|line| out.line(line))?;
+    let id = choice.choose(&repository).await?;
+    let read = async {
+        let selection = Selection { keyspaces: slice::from_ref(keyspace), collection: None };
+        let chain = Chain::read(&repository, &id, selection).await?;
+        chain.verify(&repository).await?;
+        for content in &chain.keyspaces {
+            let mut records = MergedRecords::start(&repository, content, scratch_dir()?).await?;
+            while let Some(batch) = records.next().await? {
+                String::from_utf8_lossy(&batch).lines().try_for_each(|line| out.line(line))?;
+            }
         }
-    }
-    out.flush()?;
-    check_nothing_left_out(&chain.left_out)
+        out.flush()?;
+        check_nothing_left_out(&chain.left_out())
+    };
+    Hold::during(&repository, read).await
+}
+
+/// Parses a time with its zone. Without one, a mistake of some hours would go unnoticed.
+fn parse_time(text: &str) -> Result<WallTime, &'static str> {
+    let time = OffsetDateTime::parse(text, &Rfc3339)
+        .or_else(|_| OffsetDateTime::parse(text, &Iso8601::DEFAULT))
+        .map_err(|_| "expected a date, a time and a zone, such as 2026-12-31T09:41:00Z")?;
+    let ms = time.unix_timestamp_nanos() / 1_000_000;
+    u64::try_from(ms).map(WallTime).map_err(|_| "the time is before 1970")
+}
+
+/// Formats milliseconds since 1970 as `--at` takes them.
+fn time_text(ms: u64) -> String {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000).ok();
+    time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| ms.to_string())
 }
 
 /// Returns the directory for temporary files. That of the system is often in memory.
@@ -219,16 +268,15 @@ fn check_nothing_left_out(keys: &[String]) -> Result<(), Failure> {
 
 fn print(backups: &[BackupSummary], out: &mut Output) -> Result<(), Failure> {
     let mut rows = vec![
-        ["BACKUP", "TYPE", "RECORDS", "DELETED", "BYTES", "STORED", "STATUS"]
+        ["BACKUP", "TYPE", "ENDED", "RECORDS", "DELETED", "BYTES", "STORED", "STATUS"]
             .map(str::to_owned)
             .to_vec(),
     ];
     for backup in backups {
-        let RecordCounts { records, deleted, bytes } =
-            backup.keyspaces.iter().map(|keyspace| keyspace.counts).sum();
+        let RecordCounts { records, deleted, bytes } = backup.counts();
         let stored_bytes = backup.stored_bytes;
         let status = backup.status();
-        let kind = if backup.parent.is_some() { "incremental" } else { "full" };
+        let kind = backup.kind();
         if out.is_json() {
             out.document(&json!({
                 "id": backup.id,
@@ -248,8 +296,10 @@ fn print(backups: &[BackupSummary], out: &mut Output) -> Result<(), Failure> {
         }
         let bytes = HumanBytes(bytes);
         let stored = HumanBytes(stored_bytes);
+        let has_ended = !backup.is_unfinished && backup.cluster.is_some();
+        let ended = if has_ended { time_text(backup.ended_at) } else { "-".to_owned() };
         let cells: [&dyn ToString; _] =
-            [&backup.id, &kind, &records, &deleted, &bytes, &stored, &status];
+            [&backup.id, &kind, &ended, &records, &deleted, &bytes, &stored, &status];
         rows.push(cells.map(ToString::to_string).to_vec());
     }
     if !out.is_json() {

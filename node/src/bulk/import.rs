@@ -60,7 +60,7 @@ use input::{CheckedInput, Input};
 use ledger::{ImportProgress, Ledger};
 use lines::{LineSet, Lines};
 pub(crate) use options::ImportOptions;
-pub(crate) use refusal::is_transient;
+pub(crate) use refusal::{concerns_only_line, is_transient};
 use survey::InputSurvey;
 
 /// Write the rows of a CSV, TSV, JSON or NDJSON file into a keyspace.

@@ -46,6 +46,15 @@ pub fn coverage(check: impl FnOnce()) {
     if current() == RELEASE { check() } else { report(RELEASE, "the coverage check") }
 }
 
+/// Returns whether this is the release tier, for a test that is too slow for the others.
+pub fn is_release() -> bool {
+    let is_release = current() == RELEASE;
+    if !is_release {
+        report(RELEASE, "the whole test");
+    }
+    is_release
+}
+
 /// Returns the count of `tier`, and the first tier with a greater one.
 fn choose<T: Copy + Default + Ord>(tier: usize, counts: [T; 3]) -> (T, Option<usize>) {
     assert!(

@@ -4,7 +4,10 @@
 //! is damaged or missing.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use object_store::ObjectMeta;
 use serde::Serialize;
 use shoal_protocol::address::KeyspaceName;
 
@@ -21,8 +24,13 @@ pub(super) struct Catalog {
     pub(super) files: BTreeMap<String, u64>,
 }
 
+/// The manifests that this process has read. `backup run` checks its chain each minute, and would
+/// otherwise download all of it each time.
+#[derive(Default)]
+pub(super) struct KnownSummaries(Mutex<BTreeMap<BackupId, (ObjectMeta, BackupSummary)>>);
+
 /// One backup, without those that it builds on.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct BackupSummary {
     pub(super) id: BackupId,
     /// `None` if the manifest cannot be read.
@@ -40,7 +48,7 @@ pub(super) struct BackupSummary {
     pub(super) damage: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(super) struct KeyspaceSummary {
     pub(super) keyspace: KeyspaceName,
     #[serde(flatten)]
@@ -56,22 +64,16 @@ impl Catalog {
         repository: &Repository,
         only: Option<&BackupId>,
     ) -> Result<Self, Failure> {
+        let manifests = repository.manifest_files().await?;
         let mut unread = match only {
             Some(id) => vec![id.clone()],
-            None => repository.ids().await?,
+            None => manifests.keys().cloned().collect(),
         };
-        let mut catalog = Self::of_files(repository).await?;
 
+        let mut backups = Vec::new();
         while let Some(id) = unread.pop() {
-            let backup = match repository.manifest(&id).await {
-                Ok(manifest) => {
-                    let damage = catalog
-                        .check_sizes(repository, &manifest)
-                        .err()
-                        .map(damage_of)
-                        .transpose()?;
-                    BackupSummary { damage, ..BackupSummary::of(&manifest) }
-                }
+            let backup = match KnownSummaries::read(repository, &id, manifests.get(&id)).await {
+                Ok(backup) => backup,
                 Err(failure) => BackupSummary {
                     id,
                     damage: Some(damage_of(failure)?),
@@ -81,9 +83,18 @@ impl Catalog {
 
             // For a single backup, follow its chain back to the full one.
             unread.extend(backup.parent.clone().filter(|_| only.is_some()));
+            backups.push(backup);
+        }
+
+        // A merge can replace a manifest at any time. Its new parts are stored before that, so this
+        // later listing has them.
+        let mut catalog = Self::of_files(repository).await?;
+        for mut backup in backups.into_iter().rev() {
+            if let Err(failure) = catalog.check_sizes(repository, &backup.parts) {
+                backup.damage = Some(damage_of(failure)?);
+            }
             catalog.backups.push(backup);
         }
-        catalog.backups.reverse();
         catalog.inherit_damage(repository);
         Ok(catalog)
     }
@@ -104,14 +115,13 @@ impl Catalog {
         self.backups.iter().find_map(|backup| backup.damage.as_deref())
     }
 
-    /// Checks that the parts of a manifest are present with their sizes, and have no damage
-    /// markers.
-    pub(super) fn check_sizes(
+    /// Checks that parts are present with their sizes, and have no damage markers.
+    pub(super) fn check_sizes<'a>(
         &self,
         repository: &Repository,
-        manifest: &Manifest,
+        parts: impl IntoIterator<Item = &'a Part>,
     ) -> Result<(), Failure> {
-        manifest.parts().try_for_each(|part| match self.files.get(&part.path) {
+        parts.into_iter().try_for_each(|part| match self.files.get(&part.path) {
             None => Err(repository.missing(&part.path)),
             Some(bytes)
                 if *bytes != part.stored_bytes
@@ -163,6 +173,34 @@ impl Catalog {
     }
 }
 
+impl KnownSummaries {
+    /// Reads a manifest, unless its `file` is listed as it was the last time.
+    async fn read(
+        repository: &Repository,
+        id: &BackupId,
+        file: Option<&ObjectMeta>,
+    ) -> Result<BackupSummary, Failure> {
+        if let Some((known, summary)) = repository.summaries.entries().get(id)
+            && Some(known) == file
+        {
+            return Ok(summary.clone());
+        }
+        let summary = BackupSummary::of(&repository.manifest(id).await?);
+        if let Some(file) = file {
+            repository.summaries.entries().insert(id.clone(), (file.clone(), summary.clone()));
+        }
+        Ok(summary)
+    }
+
+    pub(super) fn clear(&self) {
+        self.entries().clear();
+    }
+
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<BackupId, (ObjectMeta, BackupSummary)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl BackupSummary {
     pub(super) fn of(manifest: &Manifest) -> Self {
         let summary = |saved: &SavedKeyspace| KeyspaceSummary {
@@ -189,6 +227,19 @@ impl BackupSummary {
             is_unfinished: false,
             damage: None,
         }
+    }
+
+    /// Returns the numbers of the earlier backups that were merged into this one.
+    pub(super) fn covers(&self) -> Range<u64> {
+        self.parent.as_ref().map_or(0..0, |parent| parent.number + 1..self.id.number)
+    }
+
+    pub(super) fn counts(&self) -> RecordCounts {
+        self.keyspaces.iter().map(|keyspace| keyspace.counts).sum()
+    }
+
+    pub(super) const fn kind(&self) -> &'static str {
+        if self.parent.is_some() { "incremental" } else { "full" }
     }
 
     pub(super) const fn status(&self) -> &'static str {

@@ -10,12 +10,15 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use shoal_protocol::address::KeyspaceName;
+use bytes::Bytes;
+use shoal_protocol::address::{KeyspaceName, Place, encode_part};
+use shoal_protocol::client::KeyspaceLayout;
+use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::time::WallTime;
 use shoal_server::json::reports::KeyspaceSettings;
 
 use super::indexes::SavedIndex;
-use super::manifest::{BackupId, Part, RecordFrame, SavedKeyspace};
+use super::manifest::{BackupId, Part, RecordFrame, SavedKeyspace, SavedPartition};
 use super::quotas::SavedQuotas;
 use super::repository::Repository;
 use crate::terminal::failure::{BACKUP, DAMAGED, Failure};
@@ -24,10 +27,19 @@ use crate::terminal::progress;
 
 pub(super) struct Chain {
     pub(super) began_at: WallTime,
+    pub(super) ended_at: WallTime,
     pub(super) policy: Option<String>,
     pub(super) keyspaces: Vec<KeyspaceContent>,
-    /// The addresses of the keys that the backup lacks.
-    pub(super) left_out: Vec<String>,
+    /// Whether the backup has consistent data that was not selected.
+    pub(super) omits_consistent_data: bool,
+}
+
+/// A part of a backup. The default is all of it.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Selection<'a> {
+    /// Empty for all.
+    pub(super) keyspaces: &'a [KeyspaceName],
+    pub(super) collection: Option<&'a Bytes>,
 }
 
 pub(super) struct KeyspaceContent {
@@ -35,6 +47,10 @@ pub(super) struct KeyspaceContent {
     pub(super) settings: KeyspaceSettings,
     pub(super) indexes: Vec<SavedIndex>,
     pub(super) quotas: SavedQuotas,
+    /// The only collection that is wanted. The runs also have the others of its partition.
+    pub(super) collection: Option<Bytes>,
+    /// The keys that the backup lacks, as addresses within the keyspace.
+    pub(super) left_out: Vec<String>,
     /// The oldest run of each partition.
     pub(super) bases: Vec<StoredRun>,
     /// All other runs. Those of one partition are in the order of their age, the newest first.
@@ -43,7 +59,8 @@ pub(super) struct KeyspaceContent {
     pub(super) bytes: u64,
     /// Records in all runs, including those that a later run supersedes.
     pub(super) records: u64,
-    id: String,
+    /// The id that the keyspace had in its cluster.
+    pub(super) id: String,
     /// The partitions that need an earlier backup.
     open: Vec<usize>,
 }
@@ -52,12 +69,13 @@ pub(super) struct KeyspaceContent {
 pub(super) type StoredRun = Vec<(Arc<Part>, Range<u64>)>;
 
 impl Chain {
-    /// Finds the runs of these keyspaces, or of all if none is named.
+    /// Finds the runs that have the selected data.
     pub(super) async fn read(
         repository: &Repository,
         id: &BackupId,
-        names: &[KeyspaceName],
+        selection: Selection<'_>,
     ) -> Result<Self, Failure> {
+        let Selection { keyspaces: names, collection } = selection;
         let mut manifest = repository.manifest(id).await?;
         if let Some(name) =
             names.iter().find(|name| !manifest.keyspaces.iter().any(|saved| saved.name == **name))
@@ -67,12 +85,24 @@ impl Chain {
         if manifest.allows_partial_transactions {
             note(format_args!("warning: backup {id} was made with --allow-partial-transactions"));
         }
-        manifest.keyspaces.retain(|saved| names.is_empty() || names.contains(&saved.name));
+        let is_named = |saved: &SavedKeyspace| names.is_empty() || names.contains(&saved.name);
+        let omits_consistent_data = manifest.keyspaces.iter().any(|saved| {
+            saved.settings.spec.kind.has_versions() && (collection.is_some() || !is_named(saved))
+        });
+        manifest.keyspaces.retain(is_named);
+        if collection.is_some() && manifest.keyspaces.len() != 1 {
+            return Err(Failure::usage(
+                "--collection needs exactly one keyspace; choose it with --keyspace",
+            ));
+        }
+        let contents =
+            manifest.keyspaces.iter().map(|saved| KeyspaceContent::new(saved, collection));
         let mut chain = Self {
+            keyspaces: contents.collect::<Result<_, _>>()?,
             began_at: WallTime(manifest.began_at),
+            ended_at: WallTime(manifest.ended_at),
             policy: manifest.policy.take(),
-            keyspaces: manifest.keyspaces.iter().map(KeyspaceContent::new).collect(),
-            left_out: manifest.keyspaces.iter().flat_map(SavedKeyspace::left_out).collect(),
+            omits_consistent_data,
         };
 
         let broken = || {
@@ -94,6 +124,15 @@ impl Chain {
         }
     }
 
+    /// Returns the addresses of the keys that the backup lacks.
+    pub(super) fn left_out(&self) -> Vec<String> {
+        let mut addresses = Vec::new();
+        for KeyspaceContent { name, left_out, .. } in &self.keyspaces {
+            addresses.extend(left_out.iter().map(|key| format!("{name}/{key}")));
+        }
+        addresses
+    }
+
     /// Reads the parts that have any of the runs, and compares them with their digests.
     pub(super) async fn verify(&self, repository: &Repository) -> Result<(), Failure> {
         let runs =
@@ -108,50 +147,40 @@ impl Chain {
 }
 
 impl KeyspaceContent {
-    fn new(saved: &SavedKeyspace) -> Self {
-        let name = saved.name.clone();
-        let id = saved.id.clone();
-        let open = (0..saved.partitions.len()).collect();
-        let settings = saved.settings.clone();
-        let indexes = saved.indexes.clone();
-        let quotas = saved.quotas.clone();
-        Self {
-            name,
-            settings,
-            indexes,
-            quotas,
+    fn new(saved: &SavedKeyspace, collection: Option<&Bytes>) -> Result<Self, Failure> {
+        let mut open = Vec::from_iter(0..saved.partitions.len());
+        let mut left_out: Vec<_> =
+            saved.partitions.iter().flat_map(|it| it.left_out.clone()).collect();
+        if let Some(collection) = collection {
+            open = vec![partition_of(saved, collection)?];
+            let prefix = format!("{}/", encode_part(collection));
+            left_out.retain(|address| address.starts_with(&prefix));
+        }
+        Ok(Self {
+            name: saved.name.clone(),
+            settings: saved.settings.clone(),
+            indexes: saved.indexes.clone(),
+            quotas: saved.quotas.clone(),
+            collection: collection.cloned(),
+            left_out,
             bases: Vec::new(),
             changes: Vec::new(),
             bytes: 0,
             records: 0,
-            id,
+            id: saved.id.clone(),
             open,
-        }
-    }
-
-    /// Returns a digest of the runs.
-    pub(super) fn digest(&self) -> String {
-        let mut hasher = blake3::Hasher::new();
-        for (part, range) in self.bases.iter().chain(&self.changes).flatten() {
-            hasher.update(part.blake3.as_bytes()).update(&range.start.to_be_bytes());
-        }
-        hasher.finalize().to_string()
+        })
     }
 
     /// Adds the runs of the next older backup.
     fn add(&mut self, saved: &SavedKeyspace) {
-        let parts: Vec<_> = saved.parts.iter().cloned().map(Arc::new).collect();
-        let range_of = |frame: &RecordFrame| {
-            (Arc::clone(&parts[frame.part]), frame.offset..frame.offset + frame.stored_bytes)
-        };
-
+        let parts = shared_parts(saved);
         for partition in self.open.iter().map(|index| &saved.partitions[*index]) {
             for frame in partition.runs.iter().flatten() {
                 self.bytes += frame.counts.bytes;
                 self.records += frame.counts.records;
             }
-            let mut runs =
-                partition.runs.iter().map(|run| run.iter().map(range_of).collect::<StoredRun>());
+            let mut runs = stored_runs(&parts, partition);
             if partition.is_whole {
                 self.bases.extend(runs.next());
             }
@@ -159,4 +188,32 @@ impl KeyspaceContent {
         }
         self.open.retain(|index| !saved.partitions[*index].is_whole);
     }
+}
+
+pub(super) fn shared_parts(saved: &SavedKeyspace) -> Vec<Arc<Part>> {
+    saved.parts.iter().cloned().map(Arc::new).collect()
+}
+
+/// Returns the runs of a partition, oldest first, given the parts of its keyspace.
+pub(super) fn stored_runs(
+    parts: &[Arc<Part>],
+    partition: &SavedPartition,
+) -> impl DoubleEndedIterator<Item = StoredRun> {
+    let range_of = move |frame: &RecordFrame| {
+        (Arc::clone(&parts[frame.part]), frame.offset..frame.offset + frame.stored_bytes)
+    };
+    partition.runs.iter().map(move |run| run.iter().map(range_of).collect())
+}
+
+/// Returns the index of the partition in which a collection was saved.
+fn partition_of(saved: &SavedKeyspace, collection: &Bytes) -> Result<usize, Failure> {
+    let spec = saved.settings.spec;
+    if spec.layout != KeyspaceLayout::Collection {
+        return Err(Failure::usage(format!("`{}` has no collections", saved.name)));
+    }
+    let invalid =
+        |_| Failure::new(DAMAGED, format!("the saved `{}` has an invalid id", saved.name));
+    let keyspace = KeyspaceId(u64::from_str_radix(&saved.id, 16).map_err(invalid)?);
+    let place = Place { keyspace, collection: collection.clone(), key: Bytes::new() };
+    Ok(place.partition(spec.class).index.into())
 }

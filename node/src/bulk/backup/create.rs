@@ -10,6 +10,7 @@ mod transactions;
 use std::pin::pin;
 use std::slice;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, select};
 use shoal_client::{Client, Keyspace, KeyspaceInfo, RequestError};
@@ -23,8 +24,8 @@ use super::catalog::{BackupSummary, Catalog};
 use super::lock::{RepositoryLock, STALE_AFTER};
 use super::manifest::{Manifest, SavedKeyspace};
 use super::partition::{AwaitedNodes, KeyspaceBackup, ReadLimits};
-use super::repository::{Location, Repository};
-use super::writer::BackupWriter;
+use super::repository::{BACKGROUND_CHECKPOINT, Location, Repository};
+use super::writer::{BackupWriter, WriterRole};
 use super::{check_nothing_left_out, indexes, policy, print, quotas};
 use crate::bulk::jobs::{self, Jobs};
 use crate::cluster::keyspace::name;
@@ -39,9 +40,9 @@ use crate::terminal::signals::stop_ordered;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    location: Location,
+    pub(super) location: Location,
     #[command(flatten)]
-    schedule: FullSchedule,
+    pub(super) schedule: FullSchedule,
     /// Save only this keyspace; can be given several times. Use another repository for another
     /// choice.
     #[arg(long = "keyspace", value_name = "NAME", value_parser = name)]
@@ -84,52 +85,34 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let client = connect.open().await?;
     let repository = args.location.open().await?;
     let lock = Arc::new(RepositoryLock::take(&repository, STALE_AFTER).await?);
-    let created =
-        match select(pin!(args.create(&client, &repository, &lock)), pin!(stop_ordered())).await {
-            Either::Left((created, _)) => created,
-            Either::Right(_) => {
-                Err(Failure::new(BACKUP, "the backup was interrupted").hint(CONTINUE_HINT))
-            }
-        };
+    let create = args.create(&client, &repository, &lock, args.schedule);
+    let created = match select(pin!(create), pin!(stop_ordered())).await {
+        Either::Left((created, _)) => created,
+        Either::Right(_) => {
+            Err(Failure::new(BACKUP, "the backup was interrupted").hint(CONTINUE_HINT))
+        }
+    };
     lock.release(&repository).await;
 
     let backup = BackupSummary::of(&created?);
     print(slice::from_ref(&backup), out)?;
-    for saved in backup
-        .keyspaces
-        .iter()
-        .filter(|saved| backup.parent.is_some() && saved.whole_partitions > 0)
-    {
-        let partitions = plural(saved.whole_partitions, "partition");
-        let keyspace = &saved.keyspace;
-        note(format_args!("note: saved {partitions} of `{keyspace}` whole; {WHY_WHOLE}"));
-    }
-    check_nothing_left_out(&backup.left_out)?;
-
-    // A token that may not record the backup has not seen all keyspaces either.
-    if args.keyspaces.is_empty()
-        && let Err(error) = client.record_backup(WallTime(backup.began_at)).await
-        && error.code() != "forbidden"
-    {
-        note(format_args!(
-            "warning: the backup is complete, but the cluster's metrics may not show it: {error}"
-        ));
-    }
-    Ok(())
+    args.conclude(&client, &backup).await
 }
 
 impl Args {
-    async fn create(
+    /// Makes and publishes the next backup.
+    pub(super) async fn create(
         &self,
         client: &Client,
         repository: &Repository,
         lock: &Arc<RepositoryLock>,
+        schedule: FullSchedule,
     ) -> Result<Manifest, Failure> {
         let began_at = client.time();
         let status = client.status().await?;
         let chosen = self.chosen(client).await?;
         let mut manifest =
-            self.schedule.plan(repository, status.cluster.to_string(), &chosen, began_at).await?;
+            schedule.plan(repository, status.cluster.to_string(), &chosen, began_at).await?;
         check_selection(client, repository, &chosen).await?;
         manifest.allows_partial_transactions = self.allow_partial_transactions;
         manifest.policy = policy::read(client).await?;
@@ -145,19 +128,82 @@ impl Args {
             );
         }
 
-        let writer =
-            BackupWriter::begin(repository, lock, manifest, self.part_bytes.into()).await?;
-        let writer = Arc::new(Mutex::new(writer));
-        let backup =
-            RunningBackup { args: self, client, writer, awaited_nodes: AwaitedNodes::default() };
-        for info in &chosen {
-            backup.save(info, &Vec::from_iter(0..PARTITIONS_COUNT), self.jobs.into()).await?;
-            backup.writer.lock().await.store_parts().await?;
-        }
+        let part_bytes = self.part_bytes.into();
+        let writer = BackupWriter::begin(repository, lock, manifest, part_bytes, WriterRole::Next);
+        let backup = RunningBackup::new(self, client, writer.await?);
+        backup.save_all(&chosen).await?;
         if !self.allow_partial_transactions {
             transactions::complete(&backup, &chosen).await?;
         }
         backup.writer.lock().await.publish(client.time()).await
+    }
+
+    /// Does most of a full backup while others are published. Returns its checkpoint, from which
+    /// `create` needs about `within` to finish it.
+    pub(super) async fn prepare_full(
+        &self,
+        client: &Client,
+        repository: &Repository,
+        lock: &Arc<RepositoryLock>,
+        within: Duration,
+    ) -> Result<Manifest, Failure> {
+        let cluster = client.status().await?.cluster.to_string();
+        let chosen = self.chosen(client).await?;
+        let mut manifest = Manifest::new(cluster, None, &chosen, client.time());
+        if let Some(unfinished) = repository.checkpoint(BACKGROUND_CHECKPOINT).await?
+            && unfinished.cluster == manifest.cluster
+            && Catalog::of_files(repository)
+                .await?
+                .check_sizes(repository, unfinished.parts())
+                .is_ok()
+        {
+            manifest.resume(&unfinished);
+        }
+        let role = WriterRole::BackgroundFull;
+        let writer = BackupWriter::begin(repository, lock, manifest, self.part_bytes.into(), role);
+        let backup = RunningBackup::new(self, client, writer.await?);
+
+        // Each pass saves what has changed during the one before. If they get no shorter, more of
+        // them do not help.
+        let mut previous = Duration::MAX;
+        loop {
+            let began = Instant::now();
+            backup.save_all(&chosen).await?;
+            let took = began.elapsed();
+            if took <= within || took >= previous / 10 * 9 {
+                return Ok(backup.writer.lock().await.manifest.clone());
+            }
+            previous = took;
+        }
+    }
+
+    /// Tells the user what is unusual about a finished backup, and the cluster that it exists.
+    pub(super) async fn conclude(
+        &self,
+        client: &Client,
+        backup: &BackupSummary,
+    ) -> Result<(), Failure> {
+        for saved in backup
+            .keyspaces
+            .iter()
+            .filter(|saved| backup.parent.is_some() && saved.whole_partitions > 0)
+        {
+            let partitions = plural(saved.whole_partitions, "partition");
+            let keyspace = &saved.keyspace;
+            note(format_args!("note: saved {partitions} of `{keyspace}` whole; {WHY_WHOLE}"));
+        }
+        check_nothing_left_out(&backup.left_out)?;
+
+        // A token that may not record the backup has not seen all keyspaces either.
+        if self.keyspaces.is_empty()
+            && let Err(error) = client.record_backup(WallTime(backup.began_at)).await
+            && error.code() != "forbidden"
+        {
+            note(format_args!(
+                "warning: the backup is complete, but the cluster's metrics may not show it: {error}"
+            ));
+        }
+        Ok(())
     }
 
     /// Returns the keyspaces to save, sorted by name.
@@ -168,6 +214,10 @@ impl Args {
         }
         if self.keyspaces.is_empty() {
             chosen = client.list_keyspaces().await?;
+            // The client of `backup run` may remember a dropped keyspace under one of the names.
+            for info in &chosen {
+                drop(client.show_keyspace(info.name.as_str()).await);
+            }
             // The layouts need the same grant as a list of all keyspaces.
             if client.layouts().await.is_err_and(|error| error.code() == "forbidden") {
                 note(
@@ -181,7 +231,21 @@ impl Args {
     }
 }
 
-impl RunningBackup<'_> {
+impl<'a> RunningBackup<'a> {
+    fn new(args: &'a Args, client: &'a Client, writer: BackupWriter) -> Self {
+        let writer = Arc::new(Mutex::new(writer));
+        Self { args, client, writer, awaited_nodes: AwaitedNodes::default() }
+    }
+
+    /// Brings all partitions of these keyspaces up to date.
+    async fn save_all(&self, keyspaces: &[KeyspaceInfo]) -> Result<(), Failure> {
+        for info in keyspaces {
+            self.save(info, &Vec::from_iter(0..PARTITIONS_COUNT), self.args.jobs.into()).await?;
+            self.writer.lock().await.store_parts().await?;
+        }
+        Ok(())
+    }
+
     /// Brings partitions of a keyspace up to date, `jobs` at a time.
     async fn save(
         &self,
@@ -216,7 +280,7 @@ impl RunningBackup<'_> {
         info: &KeyspaceInfo,
         work: impl AsyncFnOnce(Keyspace) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        if !self.writer.lock().await.select(info.id) {
+        if !self.writer.lock().await.select(&info.id.to_string()) {
             return Ok(T::default());
         }
         let result = match self.client.keyspace(info.name.as_str()).await {
@@ -281,7 +345,7 @@ impl FullSchedule {
         // there.
         let unfinished = repository.unfinished(latest.as_ref()).await?;
         let unfinished = unfinished.filter(|it| {
-            it.cluster == manifest.cluster && chain.check_sizes(repository, it).is_ok()
+            it.cluster == manifest.cluster && chain.check_sizes(repository, it.parts()).is_ok()
         });
 
         let is_full =
@@ -290,12 +354,7 @@ impl FullSchedule {
         // A scheduled job would otherwise go on with the empty successor of a lost cluster, and
         // pruning would later delete the backups that matter.
         if parent.as_ref().is_some_and(|parent| parent.cluster != manifest.cluster) {
-            let failure = Failure::new(
-                BACKUP,
-                format!("{repository} contains the backups of another cluster"),
-            );
-            return Err(failure
-                .hint("choose another repository, or begin a new chain in this one with --full"));
+            return Err(other_cluster(repository));
         }
         if chain
             .backups
@@ -312,8 +371,7 @@ impl FullSchedule {
         if let Some(damage) = chain.damage() {
             note(format_args!("warning: {damage}, so this backup is a full one"));
         } else if let Some((parent, full)) = parent.zip(chain.backups.first())
-            && now.0.abs_diff(full.began_at) + EARLY_MS
-                < u64::from(self.full_every) * WallTime::DAY_MS
+            && !self.is_due(full, now)
         {
             manifest.build_on(&parent);
         }
@@ -328,6 +386,16 @@ impl FullSchedule {
         }
         Ok(manifest)
     }
+
+    /// Returns whether the chain that begins with `full` is old enough to be followed by another.
+    pub(super) fn is_due(self, full: &BackupSummary, now: WallTime) -> bool {
+        now.0.abs_diff(full.began_at) + EARLY_MS >= u64::from(self.full_every) * WallTime::DAY_MS
+    }
+}
+
+pub(super) fn other_cluster(repository: &Repository) -> Failure {
+    Failure::new(BACKUP, format!("{repository} contains the backups of another cluster"))
+        .hint("choose another repository, or begin a new chain in this one with --full")
 }
 
 /// Fills in the quotas and indexes of keyspaces.
@@ -378,7 +446,7 @@ const WHY_WHOLE: &str =
     "usual causes: replicas were moved, replaced or down, heavy writes, or a new keyspace";
 const CONTINUE_HINT: &str = "nothing is lost; run the same command again to continue";
 /// A part is written and verified in memory, and uploaded with one request.
-const PART_BYTES: u32 = 64 << 20;
+pub(super) const PART_BYTES: u32 = 64 << 20;
 /// Bytes of lines that each job collects. The manifest has an entry for each frame.
 const FRAME_BYTES: usize = 8 << 20;
 /// A full backup is due this much early, so that it stays at the same hour of a schedule.

@@ -1,4 +1,4 @@
-//! Lets one `backup create` at a time write to a repository.
+//! Lets one `backup create` or `backup run` at a time write to a repository.
 //!
 //! Shape: a directory is locked by the operating system. Not every S3 server has conditional
 //! writes, so there a process writes a lock file of its own, and gives up if it then finds a fresh
@@ -53,6 +53,11 @@ impl RepositoryLock {
         let lost =
             || Failure::new(BACKUP, format!("another process has taken the lock of {repository}"));
         repository.get(path).await?.map(drop).ok_or_else(lost)
+    }
+
+    /// Returns whether the lock is certainly gone, and not just out of reach.
+    pub(super) async fn is_lost(&self, repository: &Repository) -> bool {
+        self.check(repository).await.is_err_and(|failure| failure.code() == BACKUP.name())
     }
 
     pub(super) async fn release(&self, repository: &Repository) {

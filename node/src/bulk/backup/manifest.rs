@@ -14,6 +14,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::id::PARTITIONS_COUNT;
 use shoal_protocol::time::WallTime;
+use shoal_server::json::record::skim;
 use shoal_server::json::reports::KeyspaceSettings;
 use time::OffsetDateTime;
 
@@ -265,6 +266,11 @@ impl SavedKeyspace {
 }
 
 impl BackupId {
+    /// Returns whether the backup began in a later second.
+    pub(super) fn began_after(&self, time: WallTime) -> bool {
+        self.date > date_of(time)
+    }
+
     pub(super) fn number_after(latest: Option<&Self>) -> u64 {
         latest.map_or(1, |latest| latest.number.saturating_add(1))
     }
@@ -295,6 +301,17 @@ impl TryFrom<String> for BackupId {
                 Some(Self { number: number.parse().ok()?, date: date.into() })
             });
         id.filter(|id| id.number > 0 && id.to_string() == text).ok_or("invalid id of a backup")
+    }
+}
+
+impl RecordCounts {
+    /// Counts whole lines.
+    pub(super) fn of(lines: &[u8]) -> Self {
+        let count = |line: &[u8]| {
+            let deleted = u64::from(skim::is_deleted(line));
+            Self { records: 1 - deleted, deleted, bytes: line.len() as u64 }
+        };
+        lines.split_inclusive(|byte| *byte == b'\n').map(count).sum()
     }
 }
 

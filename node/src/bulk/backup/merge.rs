@@ -5,12 +5,12 @@
 //! first merged into temporary files. All partitions are merged together, because a restored
 //! keyspace has a new id, and so other partitions.
 //! Bound: at most 256 + `FAN_IN` runs are open, each with a decoder, two chunks and the first bytes
-//! of one line.
-//! Invariant: the same runs give the same batches, so that an interrupted restore can skip those
-//! that it has written.
+//! of one line. `SMALL_PARTS_BYTES` of parts are in memory.
+//! Invariant: the same data gives the same batches, however it is divided into runs. So an
+//! interrupted restore can skip those that it has written, also if its chain was merged meanwhile.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::mem::take;
 use std::ops::Range;
@@ -18,6 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use shoal_server::json::record::skim;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -25,7 +26,7 @@ use tokio::task::JoinHandle;
 
 use super::chain::{KeyspaceContent, StoredRun};
 use super::manifest::Part;
-use super::repository::Repository;
+use super::repository::{REQUESTS_MAX, Repository};
 use super::writer::encoder;
 use crate::bulk::import::BATCH_BYTES;
 use crate::terminal::failure::{Failure, IO};
@@ -36,18 +37,72 @@ pub(super) struct MergedRecords {
     merging: JoinHandle<io::Result<()>>,
 }
 
+/// Where a merge finds its runs, and puts its temporary files.
+#[derive(Clone)]
+pub(super) struct RunReader {
+    pub(super) repository: Repository,
+    /// The files in this directory vanish with the process.
+    scratch: PathBuf,
+    /// The content of some parts, by path.
+    small_parts: Arc<BTreeMap<String, Bytes>>,
+}
+
+impl RunReader {
+    pub(super) fn new(repository: &Repository, scratch: PathBuf) -> Self {
+        Self { repository: repository.clone(), scratch, small_parts: Arc::default() }
+    }
+
+    /// Downloads the smallest parts of these runs. The part of a minute can have 256 runs of a few
+    /// records each, which would otherwise take a request each.
+    pub(super) async fn with_small_parts<'a>(
+        &self,
+        runs: impl Iterator<Item = &'a StoredRun>,
+    ) -> Result<Self, Failure> {
+        let by_size: BTreeSet<(u64, &str)> =
+            runs.flatten().map(|(part, _)| (part.stored_bytes, &*part.path)).collect();
+        let mut sum = 0;
+        let small = by_size.into_iter().take_while(|(bytes, _)| {
+            sum += bytes;
+            sum <= SMALL_PARTS_BYTES
+        });
+        let download = async |(bytes, path): (u64, &str)| {
+            self.repository.range(path, 0..bytes).await.map(|content| (path.to_owned(), content))
+        };
+        let parts = stream::iter(small).map(download).buffer_unordered(REQUESTS_MAX);
+        Ok(Self { small_parts: Arc::new(parts.try_collect().await?), ..self.clone() })
+    }
+}
+
 impl MergedRecords {
-    /// Starts the merge. Its temporary files go into the directory `scratch`, and vanish with this
-    /// process.
-    pub(super) fn start(
+    /// Starts to merge the selected data of a keyspace. Temporary files go into `scratch`.
+    pub(super) async fn start(
         repository: &Repository,
         content: &KeyspaceContent,
         scratch: PathBuf,
+    ) -> Result<Self, Failure> {
+        let reader = RunReader::new(repository, scratch);
+        let reader = reader.with_small_parts(content.changes.iter()).await?;
+        let collection = content.collection.clone();
+        let is_wanted = move |lines: &[u8]| {
+            let is_in = |wanted| skim::name_of(lines).is_some_and(|(name, _)| name == wanted);
+            !skim::is_deleted(lines) && collection.as_ref().is_none_or(is_in)
+        };
+        Ok(Self::spawn(reader, content.bases.clone(), content.changes.clone(), is_wanted))
+    }
+
+    /// Starts to merge runs, the newest first, into one that also names the deleted keys.
+    pub(super) fn of_changes(reader: &RunReader, changes: Vec<StoredRun>) -> Self {
+        Self::spawn(reader.clone(), Vec::new(), changes, |_| true)
+    }
+
+    fn spawn(
+        reader: RunReader,
+        bases: Vec<StoredRun>,
+        changes: Vec<StoredRun>,
+        is_wanted: impl Fn(&[u8]) -> bool + Send + 'static,
     ) -> Self {
-        let bases = content.bases.clone();
-        let changes = content.changes.clone();
         let all_bytes = bases.iter().chain(&changes).map(stored_bytes).sum();
-        let merger = Merger { repository: repository.clone(), scratch, all_bytes };
+        let merger = Merger { reader, all_bytes };
         let (sender, batches) = mpsc::channel(1);
 
         let merging = tokio::task::spawn_blocking(move || {
@@ -57,10 +112,13 @@ impl MergedRecords {
             }
             let mut batch = Vec::new();
             merge(runs, |lines| {
+                if !is_wanted(lines) {
+                    return Ok(());
+                }
                 if !batch.is_empty() && batch.len() + lines.len() > BATCH_BYTES {
                     sender.blocking_send(take(&mut batch)).map_err(io::Error::other)?;
                 }
-                if skim::is_deleted(lines) { Ok(()) } else { batch.write_all(lines) }
+                batch.write_all(lines)
             })?;
             sender.blocking_send(batch).map_err(io::Error::other)
         });
@@ -80,8 +138,7 @@ impl MergedRecords {
 }
 
 struct Merger {
-    repository: Repository,
-    scratch: PathBuf,
+    reader: RunReader,
     /// Stored bytes of all runs.
     all_bytes: u64,
 }
@@ -93,7 +150,7 @@ impl Merger {
             return runs.iter().map(|run| self.open(run)).collect();
         }
         let spill = |group| {
-            let mut file = encoder(tempfile::tempfile_in(&self.scratch)?)?;
+            let mut file = encoder(tempfile::tempfile_in(&self.reader.scratch)?)?;
             merge(self.reduce(group)?, |lines| file.write_all(lines))?;
             let mut file = file.finish()?;
             file.rewind()?;
@@ -106,7 +163,7 @@ impl Merger {
         // A large run is consumed faster, and needs larger requests to hide their latency.
         let share = stored_bytes(run) / self.all_bytes.div_ceil(CHUNKS_BYTES).max(1);
         let mut download = Download {
-            repository: self.repository.clone(),
+            reader: self.reader.clone(),
             ranges: run.iter().cloned().collect(),
             chunk_bytes: share.max(CHUNK_BYTES_MIN),
             chunk: Bytes::new(),
@@ -175,23 +232,34 @@ impl OpenRun {
 
 /// The stored bytes of a run. The next chunk is fetched while this one is read.
 struct Download {
-    repository: Repository,
+    reader: RunReader,
     ranges: VecDeque<(Arc<Part>, Range<u64>)>,
     chunk_bytes: u64,
     chunk: Bytes,
-    ahead: Option<JoinHandle<Result<Bytes, Failure>>>,
+    ahead: Option<NextChunk>,
+}
+
+enum NextChunk {
+    InMemory(Bytes),
+    Requested(JoinHandle<Result<Bytes, Failure>>),
 }
 
 impl Download {
     fn read_ahead(&mut self) {
         let Some((part, range)) = self.ranges.pop_front() else { return };
+        if let Some(content) = self.reader.small_parts.get(&part.path) {
+            let frame = content.slice(range.start as usize..range.end as usize);
+            self.ahead = Some(NextChunk::InMemory(frame));
+            return;
+        }
+
         let end = range.end.min(range.start + self.chunk_bytes);
         if end < range.end {
             self.ranges.push_front((Arc::clone(&part), end..range.end));
         }
-        let repository = self.repository.clone();
-        self.ahead =
-            Some(tokio::spawn(async move { repository.range(&part.path, range.start..end).await }));
+        let repository = self.reader.repository.clone();
+        let request = async move { repository.range(&part.path, range.start..end).await };
+        self.ahead = Some(NextChunk::Requested(tokio::spawn(request)));
     }
 }
 
@@ -200,9 +268,12 @@ impl Read for Download {
         while self.chunk.is_empty()
             && let Some(ahead) = self.ahead.take()
         {
-            self.chunk = Handle::current()
-                .block_on(ahead)?
-                .map_err(|failure| io::Error::other(failure.message()))?;
+            self.chunk = match ahead {
+                NextChunk::InMemory(chunk) => chunk,
+                NextChunk::Requested(request) => Handle::current()
+                    .block_on(request)?
+                    .map_err(|failure| io::Error::other(failure.message()))?,
+            };
             self.read_ahead();
         }
         (&mut self.chunk).reader().read(buffer)
@@ -215,6 +286,9 @@ fn stored_bytes(run: &StoredRun) -> u64 {
 
 /// Runs of changes that are merged at a time.
 const FAN_IN: usize = if cfg!(test) { 3 } else { 64 };
+/// Stored bytes of the parts that are kept in memory: an hour of minutes with 1 MiB each. The runs
+/// of larger parts have kilobytes, and are worth their requests.
+const SMALL_PARTS_BYTES: u64 = if cfg!(test) { 2_000 } else { 64 << 20 };
 /// Bytes of one chunk of each run together, and the least for one request.
 const CHUNKS_BYTES: u64 = if cfg!(test) { 1 } else { 16 << 20 };
 const CHUNK_BYTES_MIN: u64 = if cfg!(test) { 50 } else { 128 << 10 };

@@ -36,7 +36,7 @@ pub(super) async fn note_difference(saved: Option<&str>, client: &Client) {
 
 pub(super) async fn show(choice: &BackupChoice, out: &mut Output) -> Result<(), Failure> {
     let repository = choice.location.open().await?;
-    let id = repository.choose(choice.backup.as_deref()).await?;
+    let id = choice.choose(&repository).await?;
     let saved = repository.manifest(&id).await?.policy;
     let saved =
         saved.ok_or_else(|| Failure::new(BACKUP, format!("backup {id} contains no policy")))?;

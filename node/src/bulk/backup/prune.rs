@@ -1,21 +1,25 @@
 //! `shoal backup prune`: deletes old chains, and the parts that interrupted backups have left.
+//! `shoal backup run` also deletes the old backups that a merged one covers.
 //!
 //! Invariants: the parent of a backup that stays also stays, even if the command is interrupted. A
 //! running backup builds on the latest one and writes under a higher number. Neither is touched, so
-//! this command needs no lock.
+//! this command needs no lock. Nothing is deleted while a reader has a hold.
 
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use indicatif::HumanBytes;
+use indicatif::{HumanBytes, ProgressBar};
 use serde_json::json;
 use shoal_protocol::time::WallTime;
 use shoal_server::os::clock::wall_time;
 
 use super::catalog::{BackupSummary, Catalog};
+use super::hold::Hold;
 use super::manifest::BackupId;
-use super::repository::{Location, REQUESTS_MAX, Repository, manifest_path, number_of_part};
-use crate::terminal::failure::Failure;
+use super::repository::{
+    BACKGROUND_NUMBER, Location, REQUESTS_MAX, Repository, manifest_path, number_of_part,
+};
+use crate::terminal::failure::{BACKUP, Failure};
 use crate::terminal::output::{Output, note, plural};
 
 /// Delete old chains.
@@ -42,6 +46,18 @@ pub(super) struct Retention {
     /// Also delete old backups of other clusters than that of the latest backup.
     #[arg(long)]
     pub(super) other_clusters: bool,
+    #[arg(skip)]
+    pub(super) thinning: Option<Thinning>,
+}
+
+/// What `backup run` deletes besides old chains.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Thinning {
+    /// Covered backups stay for so long.
+    pub(super) keep_hours: u32,
+    /// Whether nothing is being written in the background, so that such parts are garbage unless a
+    /// manifest names them.
+    pub(super) is_alone: bool,
 }
 
 /// The files to delete.
@@ -49,13 +65,14 @@ pub(super) struct Pruning {
     /// Oldest first.
     pub(super) backups: Vec<BackupId>,
     parts: Vec<(String, u64)>,
+    stale_holds: Vec<String>,
 }
 
 pub(super) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
     let repository = args.location.open().await?;
     let pruning = args.retention.plan(&repository, wall_time()).await?;
     if !args.dry_run {
-        pruning.delete(&repository).await?;
+        pruning.delete(&repository, wall_time()).await?;
     }
 
     let bytes = pruning.parts.iter().map(|(_, bytes)| bytes).sum();
@@ -81,7 +98,15 @@ impl Retention {
         repository: &Repository,
         now: WallTime,
     ) -> Result<Pruning, Failure> {
+        let (holds, stale_holds) = Hold::list(repository, now).await?;
+        if let Some(hold) = holds.first() {
+            note(format_args!("note: {}", held(repository, hold)));
+            return Ok(Pruning { backups: Vec::new(), parts: Vec::new(), stale_holds });
+        }
+
         let mut catalog = Catalog::read(repository, None).await?;
+        // Backups that take no part in the pruning keep their parts, too.
+        let mut named: BTreeSet<String> = paths_of(&catalog.backups).collect();
         let spared = if self.other_clusters {
             BTreeSet::new()
         } else {
@@ -95,10 +120,16 @@ impl Retention {
             note(format_args!("warning: {damage}"));
         }
 
-        let Catalog { backups, files } = catalog;
-        let (old, kept) = backups.split_at(self.first_kept(&backups, now));
-        let named: BTreeSet<&str> =
-            kept.iter().flat_map(|backup| &backup.parts).map(|part| &*part.path).collect();
+        let covered = catalog.covered_numbers();
+        let Catalog { backups: mut old, files } = catalog;
+        let mut kept = old.split_off(self.first_kept(&old, now));
+        if let Some(thinning) = self.thinning {
+            let thinned = thinning.numbers(repository, &kept, now).await?;
+            old.extend(kept.extract_if(.., |backup| thinned.contains(&backup.id.number)));
+        }
+        let released: BTreeSet<String> = paths_of(&old).collect();
+        named.retain(|path| !released.contains(path));
+        named.extend(paths_of(&kept));
 
         // The parts of a manifest that is damaged or missing can still be of use, until their chain
         // is old.
@@ -106,15 +137,25 @@ impl Retention {
             kept.iter().filter(|it| it.damage.is_none()).map(|it| it.id.number).collect();
         let first =
             kept.first().filter(|first| first.damage.is_none()).map_or(0, |first| first.id.number);
+        let is_thinned = |number: u64| {
+            covered.contains(&number)
+                && kept.binary_search_by_key(&number, |it| it.id.number).is_err()
+        };
+        // No number tells which backup a background part is for, so a damaged manifest may need it.
+        let is_background_known = self.thinning.is_some_and(|thinning| thinning.is_alone)
+            && kept.iter().all(|backup| backup.cluster.is_some());
         let is_garbage = |path: &str| {
-            let may_clean_up = |number: u64| {
-                (number < first || intact.contains(&number)) && !spared.contains(&number)
+            let may_clean_up = |number: u64| match number {
+                BACKGROUND_NUMBER => is_background_known || released.contains(path),
+                _ if spared.contains(&number) => false,
+                _ => number < first || intact.contains(&number) || is_thinned(number),
             };
             number_of_part(path).is_some_and(may_clean_up) && !named.contains(path)
         };
         Ok(Pruning {
             backups: old.iter().map(|backup| backup.id.clone()).collect(),
             parts: files.into_iter().filter(|(path, _)| is_garbage(path)).collect(),
+            stale_holds,
         })
     }
 
@@ -128,12 +169,7 @@ impl Retention {
             .nth(self.keep_full as usize - 1)
             .unwrap_or(0);
 
-        // Neither a clock that is ahead nor a time without backups makes a backup old.
-        let until = backups
-            .iter()
-            .rfind(|backup| backup.damage.is_none())
-            .map_or(0, |it| it.ended_at)
-            .min(now.0);
+        let until = present(backups, now);
         let since = self
             .keep_days
             .map_or(u64::MAX, |days| until.saturating_sub(u64::from(days) * WallTime::DAY_MS));
@@ -152,18 +188,74 @@ impl Retention {
     }
 }
 
+impl Thinning {
+    /// Returns the numbers of the covered backups that are old enough to be deleted.
+    async fn numbers(
+        self,
+        repository: &Repository,
+        backups: &[BackupSummary],
+        now: WallTime,
+    ) -> Result<BTreeSet<u64>, Failure> {
+        let until = present(backups, now).saturating_sub(u64::from(self.keep_hours) * HOUR_MS);
+        let existing: BTreeSet<u64> = backups.iter().map(|backup| backup.id.number).collect();
+        let mut numbers = BTreeSet::new();
+        for merged in backups.iter().filter(|it| it.damage.is_none() && it.ended_at <= until) {
+            if merged.covers().any(|number| existing.contains(&number)) {
+                // Only a backup that matches its digests can replace others.
+                repository.verify(&merged.parts, &ProgressBar::hidden()).await?;
+                numbers.extend(merged.covers());
+            }
+        }
+        Ok(numbers)
+    }
+}
+
 impl Pruning {
     /// Deletes each manifest before that of its parent, and the parts last.
-    pub(super) async fn delete(&self, repository: &Repository) -> Result<(), Failure> {
+    pub(super) async fn delete(
+        &self,
+        repository: &Repository,
+        now: WallTime,
+    ) -> Result<(), Failure> {
+        for path in &self.stale_holds {
+            repository.delete(path).await?;
+        }
+        if self.backups.is_empty() && self.parts.is_empty() {
+            return Ok(());
+        }
+
+        // The plan can take long, and a reader can begin at any moment. One that begins after the
+        // second check finds no manifest of these parts.
+        check_no_hold(repository, now).await?;
         for id in self.backups.iter().rev() {
             repository.delete(&manifest_path(id)).await?;
         }
+        check_no_hold(repository, now).await?;
         stream::iter(&self.parts)
             .map(|(path, _)| repository.delete(path))
             .buffer_unordered(REQUESTS_MAX)
             .try_collect()
             .await
     }
+}
+
+async fn check_no_hold(repository: &Repository, now: WallTime) -> Result<(), Failure> {
+    let (holds, _) = Hold::list(repository, now).await?;
+    holds.first().map_or(Ok(()), |hold| Err(Failure::new(BACKUP, held(repository, hold))))
+}
+
+fn held(repository: &Repository, hold: &str) -> String {
+    format!("pruning waits for a restore or another reader, which has written {repository}/{hold}")
+}
+
+/// Returns the time from which ages count. Neither a clock that is ahead nor a time without backups
+/// makes a backup old.
+fn present(backups: &[BackupSummary], now: WallTime) -> u64 {
+    backups.iter().rfind(|backup| backup.damage.is_none()).map_or(0, |it| it.ended_at).min(now.0)
+}
+
+fn paths_of(backups: &[BackupSummary]) -> impl Iterator<Item = String> {
+    backups.iter().flat_map(|backup| &backup.parts).map(|part| part.path.clone())
 }
 
 /// Leaves only the backups of the latest one's cluster, and returns the numbers of the others.
@@ -182,3 +274,5 @@ fn take_other_clusters(backups: &mut Vec<BackupSummary>) -> BTreeSet<u64> {
     ));
     others
 }
+
+const HOUR_MS: u64 = WallTime::DAY_MS / 24;

@@ -6,6 +6,7 @@
 
 mod listing;
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -20,9 +21,12 @@ use object_store::limit::LimitStore;
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectMeta, ObjectStore, ObjectStoreExt};
+use shoal_protocol::time::WallTime;
 use shoal_server::os::private_files;
 
+use super::catalog::KnownSummaries;
 use super::manifest::{BackupId, Manifest, Part, Unreadable};
+use super::time_text;
 use crate::bulk::durable::{make_durable_directory, write_durably};
 use crate::terminal::failure::{BACKUP, CONFIG, DAMAGED, Failure, IO, SYSTEM};
 use crate::terminal::output::note;
@@ -46,6 +50,7 @@ pub(super) struct Repository {
     /// Set for a local repository. Its files are written here, because the library would create
     /// them open to all users.
     pub(super) directory: Option<PathBuf>,
+    pub(super) summaries: Arc<KnownSummaries>,
 }
 
 impl Location {
@@ -82,7 +87,15 @@ impl Location {
         if repository.exists().await? { Ok(repository) } else { Err(self.no_repository()) }
     }
 
-    fn no_repository(&self) -> Failure {
+    /// Opens a repository, or makes it.
+    pub(super) async fn open_or_init(&self) -> Result<Repository, Failure> {
+        match self.open().await {
+            Err(failure) if failure.code() == BACKUP.name() => self.init().await,
+            opened => opened,
+        }
+    }
+
+    pub(super) fn no_repository(&self) -> Failure {
         Failure::new(BACKUP, format!("there is no backup repository at {}", self.repository))
             .hint("check the path, and that its disk is mounted; `shoal backup init` makes a new repository")
     }
@@ -116,21 +129,41 @@ impl Location {
 impl Repository {
     pub(super) fn new(store: impl ObjectStore, name: &str) -> Self {
         let name = name.trim_end_matches('/').to_owned();
-        Self { store: Arc::new(LimitStore::new(store, REQUESTS_MAX)), name, directory: None }
+        Self {
+            store: Arc::new(LimitStore::new(store, REQUESTS_MAX)),
+            name,
+            directory: None,
+            summaries: Arc::default(),
+        }
     }
 
     /// Returns whether `init` has run here. A backup is proof enough, so no restore depends on the
     /// label.
-    async fn exists(&self) -> Result<bool, Failure> {
+    pub(super) async fn exists(&self) -> Result<bool, Failure> {
         Ok(!self.ids().await?.is_empty() || self.get(LABEL).await?.is_some())
     }
 
     /// Returns the finished backups, oldest first.
     pub(super) async fn ids(&self) -> Result<Vec<BackupId>, Failure> {
-        let id_of = |file: &ObjectMeta| listing::id_of_manifest(file.location.as_ref());
-        let mut ids: Vec<BackupId> = self.list(MANIFESTS).await?.iter().filter_map(id_of).collect();
-        ids.sort();
-        Ok(ids)
+        Ok(self.manifest_files().await?.into_keys().collect())
+    }
+
+    pub(super) async fn manifest_files(&self) -> Result<BTreeMap<BackupId, ObjectMeta>, Failure> {
+        let with_id =
+            |file: ObjectMeta| Some((listing::id_of_manifest(file.location.as_ref())?, file));
+        Ok(self.list(MANIFESTS).await?.into_iter().filter_map(with_id).collect())
+    }
+
+    /// Finds the last backup that ended before a time. One that only began before it can have later
+    /// writes.
+    pub(super) async fn last_before(&self, time: WallTime) -> Result<BackupId, Failure> {
+        for id in self.ids().await?.into_iter().rev().filter(|id| !id.began_after(time)) {
+            if self.manifest(&id).await?.ended_at < time.0 {
+                return Ok(id);
+            }
+        }
+        let message = format!("{self} has no backup that ended before {}", time_text(time.0));
+        Err(Failure::new(BACKUP, message).hint(format_args!("see `shoal backup list {self}`")))
     }
 
     /// Finds the backup with this id or number, or else the latest one.
@@ -174,8 +207,13 @@ impl Repository {
         &self,
         latest: Option<&BackupId>,
     ) -> Result<Option<Manifest>, Failure> {
-        let manifest = self.get(CHECKPOINT).await?.and_then(|bytes| Manifest::decode(&bytes).ok());
+        let manifest = self.checkpoint(CHECKPOINT).await?;
         Ok(manifest.filter(|manifest| manifest.id.number == BackupId::number_after(latest)))
+    }
+
+    /// Reads a checkpoint; `None` if it is missing or unreadable.
+    pub(super) async fn checkpoint(&self, path: &str) -> Result<Option<Manifest>, Failure> {
+        Ok(self.get(path).await?.and_then(|bytes| Manifest::decode(&bytes).ok()))
     }
 
     /// Reads parts, and compares them with their digests. A part that differs gets a damage marker.
@@ -363,9 +401,15 @@ fn with_cause(error: &dyn Error) -> String {
 
 pub(super) const PARTS: &str = "parts";
 pub(super) const CHECKPOINT: &str = "unfinished.json.zst";
+/// The checkpoint of a full backup that `backup run` prepares beside its incremental ones.
+pub(super) const BACKGROUND_CHECKPOINT: &str = "unfinished-full.json.zst";
+/// The folder of the parts that are written in the background. No backup has this number.
+pub(super) const BACKGROUND_NUMBER: u64 = 0;
+/// Holds are beside the manifests. A folder that a reader made could be closed to the writer.
+pub(super) const HOLD_PREFIX: &str = "backups/hold.";
 pub(super) const LOCKS: &str = "locks";
 const LABEL: &str = "shoal-repository";
-const MANIFESTS: &str = "backups";
+pub(super) const MANIFESTS: &str = "backups";
 const S3_SCHEME: &str = "s3://";
 /// Requests to the storage at a time.
 pub(super) const REQUESTS_MAX: usize = 16;

@@ -1,31 +1,36 @@
-//! `shoal restore`: writes the records of a backup into empty keyspaces or, with `--as-new`, over
-//! existing data.
+//! `shoal restore`: writes the records of a backup into empty keyspaces or, with `--in-place` or
+//! `--as-new`, over existing data.
 //!
 //! Shape: all files are checked first. Then the merged records are imported, and the progress is
-//! stored beside the sessions until the restore is complete. Invariants: without `--as-new`, only a
-//! keyspace that is empty, or that holds an interrupted restore of the same backup, is written to;
-//! `ttl` is set last, because it would otherwise apply to values that have none.
+//! stored beside the sessions until the restore is complete. A restore in place first removes the
+//! keys that the backup does not have.
+//! Invariants: without one of these options, only a keyspace that is empty, or that holds an
+//! interrupted restore of the same backup, is written to; `ttl` is set last, because it would
+//! otherwise apply to values that have none.
 
+mod newer_keys;
 mod placement;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use serde_json::json;
 use shoal_client::{Client, Keyspace, KeyspaceChange, KeyspaceInfo};
-use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::address::{COLLECTION_BYTES_MAX, KeyspaceName, decode_part};
 use shoal_protocol::policy::ACCESS_KEYSPACE;
-use shoal_protocol::time::WallTime;
 
-use super::chain::{Chain, KeyspaceContent};
-
+use self::newer_keys::{NewerKeys, RemovedKeys};
+use super::chain::{Chain, KeyspaceContent, Selection};
+use super::hold::Hold;
 use super::manifest::BackupId;
 use super::merge::MergedRecords;
 use super::repository::Repository;
 use super::{
     BackupChoice, check_nothing_left_out, hint_at_intact, indexes, policy, quotas, scratch_dir,
+    time_text,
 };
-use crate::bulk::durable::remove_progress;
+use crate::bulk::durable::{remove_progress, write_durably};
 use crate::bulk::import::{BATCH_BYTES, Batches, ImportOptions, Importer, LineBatch, LineCounts};
 use crate::bulk::jobs;
 use crate::cluster::keyspace::name;
@@ -35,18 +40,27 @@ use crate::terminal::failure::{CONFIG, Failure, IMPORT, INCOMPLETE, NOT_EMPTY};
 use crate::terminal::output::{Output, note, plural, plural_as};
 use crate::terminal::progress;
 
-/// Write a backup into keyspaces that do not exist yet or are empty.
+/// Take a cluster, a keyspace or a collection back to a backup.
 ///
+/// Without --in-place or --as-new, the keyspaces must not exist yet or be empty.
 /// The cluster can have any number of nodes. A keyspace that the restore creates itself is filled
 /// several times as fast as an existing one. To continue an interrupted restore, run the same
 /// command again. Let clients write only after it has ended.
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("moment").args(["backup", "at"]))]
 pub(crate) struct Args {
     #[command(flatten)]
     choice: BackupChoice,
     /// Restore only this keyspace; can be given several times.
     #[arg(long = "keyspace", value_name = "NAME", value_parser = name)]
     keyspaces: Vec<KeyspaceName>,
+    /// Restore only this collection of the chosen keyspace, named as in an address.
+    #[arg(long, value_name = "NAME", value_parser = collection_name)]
+    collection: Option<Bytes>,
+    /// Make the existing data equal to the backup: also remove the keys, fields and set elements
+    /// that were added since. Needs --at or --backup. Try --dry-run first.
+    #[arg(long, requires = "moment", conflicts_with_all = ["into", "as_new"])]
+    in_place: bool,
     /// Restore the chosen keyspace under this name.
     #[arg(long, value_name = "KEYSPACE", value_parser = name)]
     into: Option<KeyspaceName>,
@@ -75,7 +89,7 @@ enum TargetState {
     Empty,
     /// It contains an interrupted restore of the same backup.
     Begun,
-    /// It contains data of clients, and `--as-new` allows writing over it.
+    /// It contains data of clients, and an option allows writing over it.
     InUse,
 }
 
@@ -84,10 +98,16 @@ struct RestoreTarget<'a> {
     saved: &'a KeyspaceContent,
     into: &'a KeyspaceName,
     state: TargetState,
-    /// Number of records, and of those that differ from the current data; counted only in a dry
-    /// run.
+}
+
+/// What a dry run has found for one target.
+#[derive(Default)]
+struct PlannedChanges {
     records: usize,
+    /// The records that differ from the current data, if the restore would write over it.
     differing: Option<u64>,
+    /// The keys that a restore in place would remove.
+    newer: Option<u64>,
 }
 
 /// A running restore.
@@ -96,8 +116,8 @@ struct Restore<'a> {
     connect: &'a Connect,
     client: Client,
     repository: Repository,
-    /// When the backup began.
-    saved_at: WallTime,
+    id: BackupId,
+    chain: Chain,
     /// Directory with the progress of the restore.
     progress_dir: PathBuf,
 }
@@ -106,95 +126,38 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let repository = args.choice.location.open().await?;
     let client = connect.open().await?;
     let id = args.choose(connect, &client, &repository).await?;
-    let chain = Chain::read(&repository, &id, &args.keyspaces).await.map_err(hint_at_intact)?;
-    if args.into.is_some() && chain.keyspaces.len() != 1 {
-        return Err(Failure::usage("--into needs exactly one keyspace; choose it with --keyspace"));
-    }
-    note(format_args!("using backup {id}"));
-
-    // Check all files and all target keyspaces before anything is written.
-    chain.verify(&repository).await.map_err(hint_at_intact)?;
     let progress_dir = args.progress_dir(connect, &id)?;
-    let restore = Restore {
-        args: &args,
-        connect,
-        client,
-        repository,
-        saved_at: chain.began_at,
-        progress_dir,
+
+    // A restore that continues takes over the hold of the interrupted one.
+    let name = args.progress_name(connect, &id)?;
+    let hold =
+        if args.dry_run { None } else { Some(Hold::take(&repository, &name[..HOLD_DIGITS]).await) };
+    if hold.as_ref().is_some_and(|hold| !hold.is_effective()) {
+        note(format_args!(
+            "note: cannot write to {repository}, so its pruning does not wait for this restore"
+        ));
+    }
+
+    let restore = async {
+        let selection =
+            Selection { keyspaces: &args.keyspaces, collection: args.collection.as_ref() };
+        let chain = Chain::read(&repository, &id, selection).await.map_err(hint_at_intact)?;
+        let progress_dir = progress_dir.clone();
+        Restore { args: &args, connect, client, repository, id, chain, progress_dir }.run(out).await
     };
-    let mut targets = Vec::new();
-    for saved in &chain.keyspaces {
-        let into = args.into.as_ref().unwrap_or(&saved.name);
-        let state = restore.check_target(saved, into).await?;
-        if into.as_str() == ACCESS_KEYSPACE {
-            note(
-                "warning: restoring `access` returns all groups to the time of the backup: removed members return, \
-                 as do deleted profiles, and used invitations work again; keep users away until you have repeated the later changes",
-            );
-        }
-        let (records, differing) =
-            if args.dry_run { restore.count(saved, into).await? } else { (0, None) };
-        targets.push(RestoreTarget { saved, into, state, records, differing });
+    let result = restore.await;
+    if let Some(hold) = hold.filter(|_| !progress_dir.exists()) {
+        hold.release().await;
     }
-    if args.dry_run {
-        return print(&targets, out).and_then(|()| check_nothing_left_out(&chain.left_out));
-    }
+    result
+}
 
-    let mut all = LineCounts::default();
-    for RestoreTarget { saved, into, state, .. } in targets {
-        let counts = restore.restore(saved, into, state).await?;
-        let LineCounts { lines, imported, expired, failed, .. } = counts;
-        let superseded = saved.records.saturating_sub(lines);
-        if out.is_json() {
-            out.document(&json!({
-                "backup": id,
-                "keyspace": saved.name,
-                "into": into,
-                "records": imported,
-                "superseded": superseded,
-                "expired": expired,
-                "failed": failed,
-            }))?;
-        } else {
-            note(format_args!(
-                "restored {} of {} into {into}",
-                plural(imported, "record"),
-                saved.name
-            ));
-            if superseded > 0 {
-                let records = plural(superseded, "superseded record");
-                note(format_args!(
-                    "note: left out {records}; the backup also has a later state of each such key"
-                ));
-            }
-            counts.note_left_out();
-        }
-        if saved.settings.spec.kind.has_versions() {
-            note(format_args!(
-                "note: the backup has no locks, and its sequences repeat the numbers that were taken since; \
-                 stop earlier holders and advance the sequences before clients use {into}"
-            ));
-        }
-        all = all.and(counts);
-    }
-    policy::note_difference(chain.policy.as_deref(), &restore.client).await;
-
-    // The progress is deleted only at the end: until then the same command needs it to recognise
-    // its own writes. An empty backup has none.
-    if restore.progress_dir.exists() {
-        remove_progress(&restore.progress_dir)?;
-    }
-
-    let LineCounts { lines, failed, .. } = all;
-    let is_whole = check_nothing_left_out(&chain.left_out);
-    if failed == 0 {
-        is_whole
+fn collection_name(text: &str) -> Result<Bytes, String> {
+    let name = decode_part(text);
+    if (1..=COLLECTION_BYTES_MAX).contains(&name.len()) {
+        Ok(name.into())
     } else {
-        Err(Failure::new(
-            IMPORT,
-            format!("{failed} of {} could not be restored", plural(lines, "record")),
-        ))
+        Err(format!("a name has 1 to {COLLECTION_BYTES_MAX} bytes"))
     }
 }
 
@@ -207,6 +170,10 @@ impl Args {
         client: &Client,
         repository: &Repository,
     ) -> Result<BackupId, Failure> {
+        if self.choice.at.is_some_and(|at| at > client.time()) {
+            let now = time_text(client.time().0);
+            return Err(Failure::usage(format!("--at is in the future; it is now {now}")));
+        }
         if self.choice.backup.is_none() {
             let keyspaces = client.list_keyspaces().await?;
             for (age, id) in repository.ids().await?.into_iter().rev().enumerate() {
@@ -214,7 +181,7 @@ impl Args {
                 if keyspaces.iter().any(|info| progress_dir.join(info.id.to_string()).exists()) {
                     // That restore may have been given up long ago, and the latest backup may have
                     // what it was to undo.
-                    if self.as_new && age > 0 {
+                    if self.as_new && self.choice.at.is_none() && age > 0 {
                         return Err(Failure::usage(format!(
                             "a restore of backup {id} was interrupted"
                         ))
@@ -224,24 +191,175 @@ impl Args {
                 }
             }
         }
-        repository.choose(self.choice.backup.as_deref()).await
+        self.choice.choose(repository).await
     }
 
-    /// Returns the directory for the progress, whose name depends on the cluster, the backup and
-    /// the options.
     fn progress_dir(&self, connect: &Connect, id: &BackupId) -> Result<PathBuf, Failure> {
-        let mut hash = blake3::Hasher::new();
-        hash.update(format!("{} {id} {BATCH_BYTES}", connect.url()?.ca).as_bytes());
-        let names: BTreeSet<&KeyspaceName> = self.keyspaces.iter().collect();
-        hash.update(
-            format!("{names:?} {:?} {} {}", self.into, self.as_new, self.without_expiry).as_bytes(),
-        );
-        let name: String = hash.finalize().to_hex().chars().take(NAME_DIGITS).collect();
+        let name = self.progress_name(connect, id)?;
         Ok(std::path::absolute(state_dir()?)?.join("restores").join(name))
+    }
+
+    /// Returns a name for the progress, which depends on the cluster, the backup and the options.
+    fn progress_name(&self, connect: &Connect, id: &BackupId) -> Result<String, Failure> {
+        let Self { choice, collection, in_place, into, as_new, without_expiry, .. } = self;
+        let names: BTreeSet<&KeyspaceName> = self.keyspaces.iter().collect();
+        let mut hash = blake3::Hasher::new();
+        hash.update(format!("{} {id} {BATCH_BYTES} {:?}", connect.url()?.ca, choice.at).as_bytes());
+        hash.update(format!("{names:?} {collection:?} {into:?}").as_bytes());
+        hash.update(format!("{in_place} {as_new} {without_expiry}").as_bytes());
+        Ok(hash.finalize().to_hex().chars().take(NAME_DIGITS).collect())
     }
 }
 
 impl Restore<'_> {
+    async fn run(&self, out: &mut Output) -> Result<(), Failure> {
+        let Self { args, chain, id, .. } = self;
+        if args.into.is_some() && chain.keyspaces.len() != 1 {
+            return Err(Failure::usage(
+                "--into needs exactly one keyspace; choose it with --keyspace",
+            ));
+        }
+        note(format_args!("using backup {id}, which ended at {}", time_text(chain.ended_at.0)));
+
+        // Check all files and all target keyspaces before anything is written.
+        chain.verify(&self.repository).await.map_err(hint_at_intact)?;
+        let mut targets = Vec::new();
+        for saved in &chain.keyspaces {
+            let into = args.into.as_ref().unwrap_or(&saved.name);
+            targets.push(RestoreTarget {
+                saved,
+                into,
+                state: self.check_target(saved, into).await?,
+            });
+        }
+        self.warn(&targets).await?;
+        if args.dry_run {
+            let mut changes = Vec::new();
+            for target in &targets {
+                changes.push(self.count(target).await?);
+            }
+            return print(&targets, &changes, out)
+                .and_then(|()| check_nothing_left_out(&chain.left_out()));
+        }
+
+        let mut all = LineCounts::default();
+        for target in &targets {
+            let (counts, removed) = self.restore(target).await?;
+            self.report(target, &counts, removed.count, out)?;
+            all = all.and(counts);
+            all.lines += removed.failed_count;
+            all.failed += removed.failed_count;
+        }
+        policy::note_difference(chain.policy.as_deref(), &self.client).await;
+
+        // The progress is deleted only at the end: until then the same command needs it to
+        // recognise its own writes. An empty backup has none.
+        if self.progress_dir.exists() {
+            remove_progress(&self.progress_dir)?;
+        }
+
+        let LineCounts { lines, failed, .. } = all;
+        let is_whole = check_nothing_left_out(&chain.left_out());
+        if failed == 0 {
+            is_whole
+        } else {
+            Err(Failure::new(
+                IMPORT,
+                format!("{failed} of {} could not be restored", plural(lines, "record")),
+            ))
+        }
+    }
+
+    /// Tells the operator what the restore can break, and what it does not undo.
+    async fn warn(&self, targets: &[RestoreTarget<'_>]) -> Result<(), Failure> {
+        let is_consistent =
+            |target: &RestoreTarget<'_>| target.saved.settings.spec.kind.has_versions();
+        if self.chain.omits_consistent_data && targets.iter().any(is_consistent) {
+            note(
+                "warning: restoring a part of the consistent data can split transactions and repeat sequence numbers",
+            );
+        }
+        for target in targets {
+            let into = target.into;
+            if into.as_str() == ACCESS_KEYSPACE {
+                note(
+                    "warning: restoring `access` returns all groups to the time of the backup: removed members return, \
+                     as do deleted profiles, and used invitations work again; keep users away until you have repeated the later changes",
+                );
+            }
+            if is_consistent(target) {
+                note(format_args!(
+                    "note: the backup has no locks, and its sequences repeat the numbers that were taken since; \
+                     stop earlier holders and advance the sequences before clients use {into}"
+                ));
+            }
+        }
+
+        if self.args.in_place && self.args.keyspaces.is_empty() {
+            for KeyspaceInfo { name, .. } in self.client.list_keyspaces().await? {
+                if targets.iter().all(|target| *target.into != name) {
+                    note(format_args!("note: `{name}` is not in the backup, and stays as it is"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn report(
+        &self,
+        target: &RestoreTarget<'_>,
+        counts: &LineCounts,
+        removed_count: u64,
+        out: &mut Output,
+    ) -> Result<(), Failure> {
+        let RestoreTarget { saved, into, .. } = target;
+        let LineCounts { lines, imported, skipped, expired, failed, .. } = *counts;
+        // The runs of a collection also have the records of others.
+        let superseded = saved.collection.is_none().then(|| saved.records.saturating_sub(lines));
+        if out.is_json() {
+            return out.document(&json!({
+                "backup": self.id,
+                "keyspace": saved.name,
+                "into": into,
+                "records": imported,
+                "unchanged": skipped,
+                "removed": removed_count,
+                "superseded": superseded,
+                "expired": expired,
+                "failed": failed,
+            }));
+        }
+
+        let records = plural(imported, "record");
+        if self.args.in_place {
+            let removed = plural(removed_count, "newer key");
+            let unchanged = plural_as(skipped, "record was", "records were");
+            note(format_args!(
+                "restored {records} of {into} and removed {removed}; {unchanged} unchanged"
+            ));
+        } else {
+            note(format_args!("restored {records} of {} into {into}", saved.name));
+        }
+        if let Some(count @ 1..) = superseded {
+            let records = plural(count, "superseded record");
+            note(format_args!(
+                "note: left out {records}; the backup also has a later state of each such key"
+            ));
+        }
+        counts.note_left_out();
+        Ok(())
+    }
+
+    /// Returns whether the restore writes over the data of clients. In place, it does so unless it
+    /// has had to create the keyspace.
+    fn overwrites(&self, into: &KeyspaceName) -> bool {
+        self.args.as_new || (self.args.in_place && !self.creation_marker(into).exists())
+    }
+
+    fn creation_marker(&self, into: &KeyspaceName) -> PathBuf {
+        self.progress_dir.join(format!("created.{into}"))
+    }
+
     /// Determines the state of the keyspace to restore into, and fails if the restore must not
     /// write to it.
     async fn check_target(
@@ -262,7 +380,7 @@ impl Restore<'_> {
             return Ok(TargetState::Begun);
         }
 
-        if self.args.as_new {
+        if self.overwrites(into) {
             if info.spec.ttl_s().is_some() && info.spec.ttl_max_s().is_none() {
                 let failure = format!(
                     "`{into}` has a default ttl, so restored values without an expiry would get one"
@@ -271,6 +389,16 @@ impl Restore<'_> {
                     "`shoal keyspace set {into} --ttl none` removes it; set it again after the restore"
                 );
                 return Err(Failure::new(CONFIG, failure).hint(hint));
+            }
+            let wanted = saved.settings.spec;
+            let is_same_kind = info.spec.kind.has_versions() == wanted.kind.has_versions()
+                && info.spec.conflict() == wanted.conflict();
+            if self.args.in_place && !is_same_kind {
+                let failure =
+                    format!("`{into}` now has another kind or conflict mode than in the backup");
+                return Err(
+                    Failure::new(CONFIG, failure).hint("restore it under another name with --into")
+                );
             }
             let is_same = info.spec.layout == saved.settings.spec.layout;
             let failure = || {
@@ -283,7 +411,7 @@ impl Restore<'_> {
         }
 
         // An existing keyspace must be empty, and have matching settings.
-        let elsewhere = "`--keyspace NAME --into OTHER` restores it under another name; `--as-new` writes over the existing data";
+        let elsewhere = "`--keyspace NAME --into OTHER` restores it under another name; `--in-place` makes the existing data equal to the backup";
         let count = self.client.keyspace(into.as_str()).await?.scan().limit(1).count().await?;
         if count.rows > 0 {
             return Err(Failure::new(NOT_EMPTY, format!("`{into}` is not empty")).hint(elsewhere));
@@ -317,13 +445,16 @@ impl Restore<'_> {
     /// Writes all records of a keyspace.
     async fn restore(
         &self,
-        saved: &KeyspaceContent,
-        into: &KeyspaceName,
-        state: TargetState,
-    ) -> Result<LineCounts, Failure> {
+        target: &RestoreTarget<'_>,
+    ) -> Result<(LineCounts, RemovedKeys), Failure> {
+        let RestoreTarget { saved, into, state } = *target;
         let settings = saved.settings.spec;
         match state {
             TargetState::Missing => {
+                if self.args.in_place {
+                    let marker = self.creation_marker(into);
+                    write_durably(&marker, &[]).map_err(|error| Failure::file(&marker, &error))?;
+                }
                 // The default ttl is set at the end, except in an expiring keyspace, where every
                 // value has an expiry anyway.
                 let ttl_s = settings.ttl_max_s().and(settings.ttl_s());
@@ -346,12 +477,18 @@ impl Restore<'_> {
             batches.note_created()?;
         }
         // Indexes come first, so that they are ready when the last record is written.
-        if !self.args.as_new {
+        let overwrites = self.overwrites(into);
+        if !overwrites {
             indexes::restore(&saved.indexes, &keyspace).await?;
+        }
+        // Removals come first, because they make room under a quota.
+        let mut removed = RemovedKeys::default();
+        if overwrites && self.args.in_place {
+            removed = self.remove_newer_keys(saved, &keyspace, progress_dir.clone()).await?;
         }
 
         batches.bar = progress::bytes(Some(saved.bytes)).with_message(into.to_string());
-        let mut records = MergedRecords::start(&self.repository, saved, progress_dir);
+        let mut records = MergedRecords::start(&self.repository, saved, progress_dir).await?;
         let mut lines_count = 0;
         while let Some(text) = records.next().await? {
             let first = lines_count + 1;
@@ -360,7 +497,7 @@ impl Restore<'_> {
         }
         let counts = batches.finish().await?;
 
-        if !self.args.as_new {
+        if !overwrites {
             // Quotas come after the records, because the saved data can exceed them.
             quotas::restore(&saved.quotas, &self.client, into).await?;
             let level = Some(settings.level).filter(|level| !level.is_local());
@@ -371,48 +508,67 @@ impl Restore<'_> {
             };
             self.client.set_keyspace(into.as_str(), change).await?;
         }
-        Ok(counts)
+        Ok((counts, removed))
     }
 
-    /// Counts the records, and with `--as-new` those that differ from the current data.
-    async fn count(
+    async fn remove_newer_keys(
         &self,
         saved: &KeyspaceContent,
-        into: &KeyspaceName,
-    ) -> Result<(usize, Option<u64>), Failure> {
+        keyspace: &Keyspace,
+        scratch: PathBuf,
+    ) -> Result<RemovedKeys, Failure> {
+        let records = MergedRecords::start(&self.repository, saved, scratch).await?;
+        let is_dry_run = self.args.dry_run;
+        NewerKeys { client: &self.client, keyspace, saved, is_dry_run }.remove(records).await
+    }
+
+    /// Counts the records, and what they would change in a keyspace that is in use.
+    async fn count(&self, target: &RestoreTarget<'_>) -> Result<PlannedChanges, Failure> {
+        let RestoreTarget { saved, into, state } = *target;
         let scratch = tempfile::tempdir_in(scratch_dir()?)?;
+        let mut changes = PlannedChanges::default();
         let mut importer = None;
-        if self.args.as_new {
-            importer = Some(self.importer(saved, self.client.keyspace(into.as_str()).await?));
+        if state != TargetState::Missing && self.overwrites(into) {
+            let keyspace = self.client.keyspace(into.as_str()).await?;
+            if self.args.in_place {
+                let newer = self.remove_newer_keys(saved, &keyspace, scratch.path().to_owned());
+                changes.newer = Some(newer.await?.count);
+            }
+            importer = Some(self.importer(saved, keyspace));
         }
         let ledger = scratch.path().join("ledger");
         let import = importer.as_ref().map(|importer| importer.open(&ledger)).transpose()?;
 
-        let mut records = MergedRecords::start(&self.repository, saved, scratch.path().to_owned());
-        let mut count = 0;
-        let mut differing = 0;
+        let mut records =
+            MergedRecords::start(&self.repository, saved, scratch.path().to_owned()).await?;
         while let Some(batch) = records.next().await? {
-            count += count_lines(&batch);
+            changes.records += count_lines(&batch);
             if let Some(import) = &import {
-                differing += import.differing(&batch[..]).await?;
+                *changes.differing.get_or_insert(0) += import.differing(&batch[..]).await?;
             }
         }
-        Ok((count, import.map(|_| differing)))
+        Ok(changes)
     }
 
     fn importer(&self, saved: &KeyspaceContent, keyspace: Keyspace) -> Importer {
+        let saved_at = self.chain.began_at;
         let mut options =
-            ImportOptions::of_restore(saved.name.as_str(), self.saved_at, self.args.without_expiry);
-        if self.args.as_new {
-            options = options.setting_counters();
+            ImportOptions::of_restore(saved.name.as_str(), saved_at, self.args.without_expiry);
+        if self.overwrites(&keyspace.info().name) {
+            options = if self.args.in_place { options.exact() } else { options.setting_counters() };
         }
         Importer { connect: self.connect.clone(), client: self.client.clone(), keyspace, options }
     }
 
     /// Returns the directory with the progress for one keyspace. Another repository can have a
-    /// backup with the same id.
+    /// backup with the same id, but not with the same times. Its files would not identify it,
+    /// because a merge changes them.
     fn progress_dir_of(&self, saved: &KeyspaceContent, into: &KeyspaceInfo) -> PathBuf {
-        self.progress_dir.join(into.id.to_string()).join(saved.digest())
+        let Chain { began_at, ended_at, .. } = &self.chain;
+        let source = format!("{}-{}-{}", saved.id, began_at.0, ended_at.0);
+        self.progress_dir
+            .join(into.id.to_string())
+            .join(blake3::hash(source.as_bytes()).to_string())
     }
 }
 
@@ -420,7 +576,11 @@ fn count_lines(batch: &[u8]) -> usize {
     batch.split_inclusive(|byte| *byte == b'\n').count()
 }
 
-fn print(targets: &[RestoreTarget<'_>], out: &mut Output) -> Result<(), Failure> {
+fn print(
+    targets: &[RestoreTarget<'_>],
+    changes: &[PlannedChanges],
+    out: &mut Output,
+) -> Result<(), Failure> {
     let word = |state| match state {
         TargetState::Missing => "new",
         TargetState::Empty => "empty",
@@ -429,29 +589,35 @@ fn print(targets: &[RestoreTarget<'_>], out: &mut Output) -> Result<(), Failure>
     };
 
     if out.is_json() {
-        for RestoreTarget { saved, into, state, records, differing } in targets {
+        for (RestoreTarget { saved, into, state }, changes) in targets.iter().zip(changes) {
             out.document(&json!({
                 "keyspace": saved.name,
                 "into": into,
-                "records": records,
+                "records": changes.records,
                 "state": word(*state),
-                "differing": differing,
+                "differing": changes.differing,
+                "removed": changes.newer,
             }))?;
         }
         return Ok(());
     }
 
-    let head = ["KEYSPACE", "RECORDS", "INTO", "STATE"].map(str::to_owned).to_vec();
-    let rows = targets.iter().map(|RestoreTarget { saved, into, state, records, differing }| {
-        let differing = differing.map_or_else(String::new, |count| {
-            format!(", {}", plural_as(count, "record differs", "records differ"))
-        });
-        let state = format!("{}{differing}", word(*state));
-        vec![saved.name.to_string(), records.to_string(), into.to_string(), state]
-    });
-    out.table(&std::iter::once(head).chain(rows).collect::<Vec<_>>())?;
+    let mut rows = vec![["KEYSPACE", "RECORDS", "INTO", "STATE"].map(str::to_owned).to_vec()];
+    for (RestoreTarget { saved, into, state }, changes) in targets.iter().zip(changes) {
+        let mut state = vec![word(*state).to_owned()];
+        state.extend(
+            changes.differing.map(|count| plural_as(count, "record differs", "records differ")),
+        );
+        state.extend(
+            changes.newer.map(|count| format!("{} would be removed", plural(count, "newer key"))),
+        );
+        let records = changes.records.to_string();
+        rows.push(vec![saved.name.to_string(), records, into.to_string(), state.join(", ")]);
+    }
+    out.table(&rows)?;
     note("dry run: nothing was written");
     Ok(())
 }
 
 const NAME_DIGITS: usize = 32;
+const HOLD_DIGITS: usize = 16;

@@ -18,9 +18,10 @@ use shoal_server::json::record;
 use super::create::FullSchedule;
 use super::lock::{RepositoryLock, STALE_AFTER};
 use super::manifest::Manifest;
-use super::prune::Retention;
+use super::merge::RunReader;
+use super::prune::{Retention, Thinning};
 use super::repository::{PARTS, manifest_path};
-use super::writer::{BackupWriter, PartitionProgress, RunKind, compress};
+use super::writer::{BackupWriter, PartitionProgress, RunKind, WriterRole, compress};
 use super::*;
 
 /// A locked repository for the backups of one keyspace.
@@ -66,8 +67,15 @@ impl Rig {
             .plan(self.cluster, latest.is_some_and(|it| it.cluster != self.cluster))
             .await
             .unwrap();
-        let mut writer =
-            BackupWriter::begin(&self.repository, &self.lock, manifest, part_bytes).await.unwrap();
+        let mut writer = BackupWriter::begin(
+            &self.repository,
+            &self.lock,
+            manifest,
+            part_bytes,
+            WriterRole::Next,
+        )
+        .await
+        .unwrap();
         for index in 0..PARTITIONS_COUNT {
             if writer.partition(index).position.is_empty() {
                 writer.add(index, progress(RunKind::Whole, "")).await.unwrap();
@@ -88,10 +96,32 @@ impl Rig {
     }
 
     async fn restored(&self, id: Option<&str>) -> Result<String, Failure> {
-        let chain = Chain::read(&self.repository, &self.repository.choose(id).await?, &[]).await?;
+        let chain = self.chain(id).await?;
         chain.verify(&self.repository).await?;
+        self.records_of(&chain).await
+    }
+
+    async fn chain(&self, id: Option<&str>) -> Result<Chain, Failure> {
+        Chain::read(&self.repository, &self.repository.choose(id).await?, Selection::default())
+            .await
+    }
+
+    async fn merge(&self, last: u64) -> Result<(), Failure> {
+        let reader = RunReader::new(&self.repository, std::env::temp_dir());
+        compaction::merge_all(&reader, &self.lock, last).await
+    }
+
+    /// Prunes as `backup run` does, and returns the numbers of the backups that were deleted.
+    async fn thin(&self, is_alone: bool) -> Vec<u64> {
+        let thinning = Some(Thinning { keep_hours: 24, is_alone });
+        self.prune_by(Retention { keep_full: 1, keep_days: None, other_clusters: false, thinning })
+            .await
+    }
+
+    async fn records_of(&self, chain: &Chain) -> Result<String, Failure> {
         let mut records =
-            MergedRecords::start(&self.repository, &chain.keyspaces[0], std::env::temp_dir());
+            MergedRecords::start(&self.repository, &chain.keyspaces[0], std::env::temp_dir())
+                .await?;
         let mut lines = String::new();
         while let Some(batch) = records.next().await? {
             lines += str::from_utf8(&batch).unwrap();
@@ -107,12 +137,13 @@ impl Rig {
 
     /// Returns the numbers of the backups that were deleted.
     async fn prune(&self, keep_full: u32, keep_days: Option<u32>) -> Vec<u64> {
-        self.prune_by(Retention { keep_full, keep_days, other_clusters: false }).await
+        self.prune_by(Retention { keep_full, keep_days, other_clusters: false, thinning: None })
+            .await
     }
 
     async fn prune_by(&self, retention: Retention) -> Vec<u64> {
         let pruning = retention.plan(&self.repository, self.now()).await.unwrap();
-        pruning.delete(&self.repository).await.unwrap();
+        pruning.delete(&self.repository, self.now()).await.unwrap();
         pruning.backups.iter().map(|id| id.number).collect()
     }
 }
@@ -146,7 +177,7 @@ fn flags(keys: &[u32]) -> String {
 }
 
 #[tokio::test]
-async fn each_backup_of_a_chain_yields_the_newest_records_in_key_order() {
+async fn each_backup_of_a_chain_yields_the_newest_records_in_key_order_also_after_merges() {
     let rig = Rig::new().await;
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut present = BTreeMap::new();
@@ -185,9 +216,112 @@ async fn each_backup_of_a_chain_yields_the_newest_records_in_key_order() {
         let expected: String = present.iter().map(|(key, view)| lines_of(*key, view)).collect();
         states.push((writer.publish(rig.now()).await.unwrap().id.to_string(), expected));
     }
-    for (id, expected) in states {
-        assert!(rig.restored(Some(&id)).await.unwrap() == expected, "{id}");
+    for last_merged in [0, 4, 7, 12] {
+        rig.merge(last_merged).await.unwrap();
+        for (id, expected) in &states {
+            assert!(rig.restored(Some(id)).await.unwrap() == *expected, "{id}, {last_merged}");
+        }
     }
+    let chain = Catalog::read(&rig.repository, rig.repository.ids().await.unwrap().last()).await;
+    let numbers: Vec<_> = chain.unwrap().backups.iter().map(|backup| backup.id.number).collect();
+    assert_eq!(numbers, [1, 4, 7, 12]);
+}
+
+#[tokio::test]
+async fn a_merge_disturbs_neither_a_restore_nor_a_backup_that_has_begun() {
+    let rig = Rig::new().await;
+    for key in 1..=4 {
+        rig.back_up(key).await;
+    }
+    let restoring = rig.chain(None).await.unwrap();
+    let mut running = rig.begin_with(5).await;
+
+    rig.merge(4).await.unwrap();
+    assert_eq!(rig.thin(true).await, [0; 0]);
+    assert_eq!(rig.records_of(&restoring).await.unwrap(), flags(&[1, 2, 3, 4]));
+    running.publish(rig.now()).await.unwrap();
+    assert_eq!(rig.restored(None).await.unwrap(), flags(&[1, 2, 3, 4, 5]));
+    assert_eq!(rig.plan("here", false).await.unwrap().keyspaces[0].partitions[0].position, "some");
+}
+
+#[tokio::test]
+async fn covered_backups_are_deleted_after_a_day_unless_a_reader_has_a_hold() {
+    let mut rig = Rig::new().await;
+    for (key, day) in (1..).zip([0, 0, 0, 0, 1, 1]) {
+        rig.day = day;
+        rig.back_up(key).await;
+    }
+    rig.merge(6).await.unwrap();
+
+    // This reader begins after the plan was made.
+    let thinning = Some(Thinning { keep_hours: 24, is_alone: true });
+    let retention = Retention { keep_full: 1, keep_days: None, other_clusters: false, thinning };
+    let pruning = retention.plan(&rig.repository, rig.now()).await.unwrap();
+    let hold = Hold::take(&rig.repository, "0123456789abcdef").await;
+    assert!(pruning.delete(&rig.repository, rig.now()).await.is_err());
+    assert_eq!(rig.thin(true).await, [0; 0]);
+    assert_eq!(rig.restored(Some("3")).await.unwrap(), flags(&[1, 2, 3]));
+
+    hold.release().await;
+    assert_eq!(rig.thin(true).await, [2, 3]);
+    assert_eq!(rig.verified().await, ["complete"; 4]);
+    assert_eq!(rig.restored(Some("5")).await.unwrap(), flags(&[1, 2, 3, 4, 5]));
+    assert_eq!(rig.repository.list(PARTS).await.unwrap().len(), 6, "four own and two merged parts");
+
+    // The hold of a killed reader ends. Holds have real times, so this is decades later.
+    drop(Hold::take(&rig.repository, "0123456789abcdef").await);
+    rig.back_up(7).await;
+    rig.day = 2;
+    rig.back_up(8).await;
+    rig.day = 100_000;
+    assert_eq!(rig.thin(true).await, [5]);
+}
+
+#[tokio::test]
+async fn an_interrupted_merge_or_thinning_breaks_no_backup_and_leaves_no_file_for_ever() {
+    let mut rig = Rig::new().await;
+    for key in 1..=4 {
+        rig.back_up(key).await;
+    }
+    let ids = rig.repository.ids().await.unwrap();
+    let parts_count = async |rig: &Rig| rig.repository.list(PARTS).await.unwrap().len();
+
+    // The merge has stored its part, but not its manifest.
+    let unmerged = rig.repository.get(&manifest_path(&ids[3])).await.unwrap().unwrap();
+    rig.merge(4).await.unwrap();
+    rig.repository.put(&manifest_path(&ids[3]), unmerged.into()).await.unwrap();
+    rig.day = 2;
+    rig.back_up(5).await;
+    rig.prune(1, None).await;
+    assert_eq!(rig.thin(false).await, [0; 0]);
+    assert_eq!(parts_count(&rig).await, 6, "a full backup in the background may need the part");
+    rig.thin(true).await;
+    assert_eq!(parts_count(&rig).await, 5);
+
+    // The thinning has deleted one manifest, but no part.
+    rig.merge(5).await.unwrap();
+    rig.repository.delete(&manifest_path(&ids[2])).await.unwrap();
+    assert_eq!(rig.verified().await, ["complete"; 4]);
+    assert_eq!(rig.thin(true).await, [2]);
+    assert_eq!(parts_count(&rig).await, 4);
+    assert_eq!(rig.restored(None).await.unwrap(), flags(&[1, 2, 3, 4, 5]));
+}
+
+#[tokio::test]
+async fn a_time_chooses_the_last_backup_that_ended_before_it() {
+    let rig = Rig::new().await;
+    // All three begin at 0.
+    for ended_at in [10_000, 20_000, 30_000] {
+        rig.begin_with(1).await.publish(WallTime(ended_at)).await.unwrap();
+    }
+    rig.merge(3).await.unwrap();
+    let chosen = async |text| {
+        rig.repository.last_before(parse_time(text).unwrap()).await.ok().map(|id| id.number)
+    };
+    assert_eq!(chosen("1970-01-01T00:00:10Z").await, None);
+    assert_eq!(chosen("1970-01-01T00:00:29.999Z").await, Some(2));
+    assert_eq!(chosen("1970-01-01T01:01+01:00").await, Some(3));
+    assert!(parse_time("1970-01-01T00:01:00").is_err(), "a time needs its zone");
 }
 
 #[tokio::test]
@@ -370,10 +504,10 @@ async fn a_key_that_was_left_out_is_reported_and_the_next_backup_looks_for_it() 
         .await
         .unwrap();
     writer.add(0, progress(RunKind::Continued, &flags(&[1]))).await.unwrap();
-    let id = writer.publish(rig.now()).await.unwrap().id;
+    writer.publish(rig.now()).await.unwrap();
 
     assert_eq!(rig.verified().await, ["lacks keys"]);
-    assert_eq!(Chain::read(&rig.repository, &id, &[]).await.unwrap().left_out, ["app/large"]);
+    assert_eq!(rig.chain(None).await.unwrap().left_out(), ["app/large"]);
     assert_eq!(rig.plan("here", false).await.unwrap().keyspaces[0].partitions[0].position, "");
 }
 
@@ -427,7 +561,13 @@ async fn backups_of_another_cluster_are_pruned_only_on_request() {
     assert_eq!(rig.prune(2, None).await, [2]);
     assert_eq!(rig.verified().await, ["complete"; 4]);
     assert_eq!(
-        rig.prune_by(Retention { keep_full: 1, keep_days: None, other_clusters: true }).await,
+        rig.prune_by(Retention {
+            keep_full: 1,
+            keep_days: None,
+            other_clusters: true,
+            thinning: None
+        })
+        .await,
         [1, 3, 4]
     );
     assert_eq!(rig.repository.list(PARTS).await.unwrap().len(), 1);

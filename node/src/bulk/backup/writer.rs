@@ -11,18 +11,21 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::time::WallTime;
 
 use super::catalog::Catalog;
 use super::lock::RepositoryLock;
 use super::manifest::{Manifest, Part, RecordCounts, RecordFrame, SavedKeyspace, SavedPartition};
-use super::repository::{CHECKPOINT, PARTS, Repository, manifest_path, unique_name};
+use super::repository::{
+    BACKGROUND_CHECKPOINT, BACKGROUND_NUMBER, CHECKPOINT, PARTS, Repository, manifest_path,
+    unique_name,
+};
 use crate::terminal::failure::{DAMAGED, Failure};
 
 pub(super) struct BackupWriter {
     repository: Repository,
     lock: Arc<RepositoryLock>,
+    role: WriterRole,
     /// Also names the frames in `parts`.
     pub(super) manifest: Manifest,
     /// Index of the keyspace that is being saved.
@@ -35,6 +38,17 @@ pub(super) struct BackupWriter {
     /// Stored bytes of the parts since the last checkpoint, and the time of that checkpoint.
     bytes_since_checkpoint: u64,
     checkpoint_at: Instant,
+}
+
+/// What a writer is for. One of each kind can be at work at the same time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WriterRole {
+    /// The backup that is published next.
+    Next,
+    /// A full backup that gets its number only when it is nearly finished.
+    BackgroundFull,
+    /// The new form of a published backup. An interrupted merge begins again.
+    Merge,
 }
 
 /// Further records of a partition, and how far they take it.
@@ -66,12 +80,14 @@ impl BackupWriter {
         lock: &Arc<RepositoryLock>,
         manifest: Manifest,
         part_bytes_max: u64,
+        role: WriterRole,
     ) -> Result<Self, Failure> {
         let parts = vec![Vec::new(); manifest.keyspaces.len()];
         let checkpoint_at = Instant::now();
         let mut writer = Self {
             repository: repository.clone(),
             lock: Arc::clone(lock),
+            role,
             manifest,
             keyspace: 0,
             parts,
@@ -80,13 +96,12 @@ impl BackupWriter {
             bytes_since_checkpoint: 0,
             checkpoint_at,
         };
-        writer.store_manifest(CHECKPOINT).await?;
+        writer.store_checkpoint().await?;
         Ok(writer)
     }
 
     /// Makes a keyspace the current one. Returns false if it was left out.
-    pub(super) fn select(&mut self, id: KeyspaceId) -> bool {
-        let id = id.to_string();
+    pub(super) fn select(&mut self, id: &str) -> bool {
         let Some(index) = self.manifest.keyspaces.iter().position(|saved| saved.id == id) else {
             return false;
         };
@@ -158,14 +173,16 @@ impl BackupWriter {
             Some(parent) => Catalog::read(&self.repository, Some(parent)).await?,
             None => Catalog::of_files(&self.repository).await?,
         };
-        catalog.check_sizes(&self.repository, &self.manifest)?;
+        catalog.check_sizes(&self.repository, self.manifest.parts())?;
         if let Some(damage) = catalog.damage() {
             return Err(Failure::new(DAMAGED, damage));
         }
 
         self.manifest.ended_at = now.0;
         self.store_manifest(&manifest_path(&self.manifest.id)).await?;
-        self.repository.delete(CHECKPOINT).await?;
+        if let Some(path) = self.role.checkpoint() {
+            self.repository.delete(path).await?;
+        }
         Ok(self.manifest.clone())
     }
 
@@ -174,14 +191,13 @@ impl BackupWriter {
         if self.part_bytes == 0 {
             return Ok(());
         }
+        let number = match self.role {
+            WriterRole::Next => self.manifest.id.number,
+            WriterRole::BackgroundFull | WriterRole::Merge => BACKGROUND_NUMBER,
+        };
         let keyspaces = self.manifest.keyspaces.iter_mut().zip(&mut self.parts);
         for (saved, bytes) in keyspaces.filter(|(_, bytes)| !bytes.is_empty()) {
-            let path = format!(
-                "{PARTS}/{:06}/{}.{}.ndjson.zst",
-                self.manifest.id.number,
-                saved.name,
-                unique_name()?
-            );
+            let path = format!("{PARTS}/{number:06}/{}.{}.ndjson.zst", saved.name, unique_name()?);
             let part = Part {
                 path,
                 stored_bytes: bytes.len() as u64,
@@ -199,7 +215,7 @@ impl BackupWriter {
         // A checkpoint grows with the backup, so large ones are stored less often.
         let cost = self.manifest.stored_bytes.saturating_sub(CHEAP_CHECKPOINT_BYTES);
         if self.bytes_since_checkpoint >= CHECKPOINT_RATIO * cost || self.is_checkpoint_late() {
-            self.store_manifest(CHECKPOINT).await?;
+            self.store_checkpoint().await?;
         }
         Ok(())
     }
@@ -208,13 +224,30 @@ impl BackupWriter {
         self.checkpoint_at.elapsed() >= CHECKPOINT_WITHIN
     }
 
+    async fn store_checkpoint(&mut self) -> Result<(), Failure> {
+        self.bytes_since_checkpoint = 0;
+        self.checkpoint_at = Instant::now();
+        match self.role.checkpoint() {
+            Some(path) => self.store_manifest(path).await,
+            None => Ok(()),
+        }
+    }
+
     async fn store_manifest(&mut self, path: &str) -> Result<(), Failure> {
         self.lock.check(&self.repository).await?;
         let bytes = self.manifest.encode()?;
         self.manifest.stored_bytes = bytes.len() as u64;
-        self.bytes_since_checkpoint = 0;
-        self.checkpoint_at = Instant::now();
         self.repository.put(path, bytes).await
+    }
+}
+
+impl WriterRole {
+    const fn checkpoint(self) -> Option<&'static str> {
+        match self {
+            Self::Next => Some(CHECKPOINT),
+            Self::BackgroundFull => Some(BACKGROUND_CHECKPOINT),
+            Self::Merge => None,
+        }
     }
 }
 

@@ -8,10 +8,10 @@
 //! writes it. In a restore, that client also writes all else that the cluster refuses.
 
 mod counting;
+mod exact;
 
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
-use std::ops::Not;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -196,9 +196,16 @@ impl<'a> Applier<'a> {
         let now = self.options.expired_by(self.client.time());
         let conflict = self.keyspace.info().spec.conflict();
         let without_expiry = self.options.without_expiry;
-        for expired in open.extract_if(.., |one| {
-            !expiry::prune(&mut one.line.record, conflict, now, without_expiry)
-        }) {
+        let is_left_out = |record: &mut JsonRecord| {
+            let is_live = expiry::prune(record, conflict, now, without_expiry);
+            // The key must still lose what was written to it since.
+            if !is_live && self.options.is_exact {
+                record.view = View::Absent;
+                return false;
+            }
+            !is_live
+        };
+        for expired in open.extract_if(.., |one| is_left_out(&mut one.line.record)) {
             outcomes.extend(expired.line.outcomes(Ok(LineEffect::Expired)));
         }
     }
@@ -216,15 +223,17 @@ impl<'a> Applier<'a> {
         }
         for (open, response) in open.iter().zip(send(batch).await?) {
             let BatchResponse::Read(current) = response? else { continue };
-            let steps = steps(
-                &open.line.record.view,
-                current.view(),
-                self.keyspace.info().spec.conflict(),
-                self.options.counters,
-            );
-            count += u64::from(steps.is_ok_and(|steps| steps.is_empty()).not());
+            count += u64::from(self.differs(&open.line.record, &current));
         }
         Ok(count)
+    }
+
+    /// Returns whether a record would change its key, or cannot be applied to it.
+    fn differs(&self, record: &JsonRecord, current: &Snapshot) -> bool {
+        let conflict = self.keyspace.info().spec.conflict();
+        let steps = steps(&record.view, current.view(), conflict, self.options.counters);
+        let has_surplus = self.options.is_exact && !exact::surplus(record, current).is_empty();
+        has_surplus || !steps.is_ok_and(|steps| steps.is_empty())
     }
 
     /// Finds the key of each line. A line without a valid key is added to `refused`.
@@ -238,7 +247,8 @@ impl<'a> Applier<'a> {
                 refused.extend(line.outcomes(Err(why)));
                 continue;
             }
-            let is_blind = is_blind(&line.record.view, self.keyspace.info().spec.conflict());
+            let is_blind = !self.options.is_exact
+                && is_blind(&line.record.view, self.keyspace.info().spec.conflict());
             match self.key(&line.record) {
                 Ok((key, place)) => open.push(PendingLine {
                     line,
@@ -271,19 +281,18 @@ impl<'a> Applier<'a> {
         client: &Client,
         lines: &[PendingLine],
     ) -> Result<Vec<LineAttempt>, Failure> {
-        let conflict = match self.keyspace.info().spec.kind {
-            KeyspaceKind::Merging { conflict, .. } => conflict,
-            KeyspaceKind::Consistent => {
-                let puts = lines.iter().map(|open| {
-                    put_versioned(open, self.options.condition, self.options.is_restore)
-                });
-                return join_all(puts).await.into_iter().collect();
-            }
-        };
-
         // `None` means that a line has had no error so far.
         let mut tried: Vec<Option<LineAttempt>> = lines.iter().map(|_| None).collect();
-        let snapshots = self.read(lines, &mut tried).await?;
+        let mut snapshots = if self.options.is_exact {
+            self.remove_surplus(client, lines, &mut tried).await?
+        } else {
+            lines.iter().map(|_| None).collect()
+        };
+
+        let KeyspaceKind::Merging { conflict, .. } = self.keyspace.info().spec.kind else {
+            return self.put_all_versioned(lines, tried).await;
+        };
+        self.read(lines, &mut tried, &mut snapshots).await?;
         let current = |at: usize| snapshots[at].as_ref().map_or(&View::Absent, Snapshot::view);
 
         // Plan the operations of each line from what its key holds now.
@@ -360,15 +369,30 @@ impl<'a> Applier<'a> {
         Ok(results.collect())
     }
 
-    /// Reads the keys of the lines that are not blind. Without a quorum, a weak import takes what
-    /// one replica has.
+    /// Writes the lines without a result into a consistent keyspace.
+    async fn put_all_versioned(
+        &self,
+        lines: &[PendingLine],
+        tried: Vec<Option<LineAttempt>>,
+    ) -> Result<Vec<LineAttempt>, Failure> {
+        let put = async |(open, tried): (&PendingLine, Option<LineAttempt>)| match tried {
+            Some(result) => Ok(result),
+            None => put_versioned(open, self.options.condition, self.options.is_restore).await,
+        };
+        join_all(lines.iter().zip(tried).map(put)).await.into_iter().collect()
+    }
+
+    /// Reads the keys of the lines that are not blind, and have neither a result nor a snapshot.
+    /// Without a quorum, a weak import takes what one replica has.
     async fn read(
         &self,
         lines: &[PendingLine],
         tried: &mut [Option<LineAttempt>],
-    ) -> Result<Vec<Option<Snapshot>>, Failure> {
-        let mut snapshots: Vec<Option<Snapshot>> = lines.iter().map(|_| None).collect();
-        let to_read: Vec<usize> = (0..lines.len()).filter(|at| !lines[*at].is_blind).collect();
+        snapshots: &mut [Option<Snapshot>],
+    ) -> Result<(), Failure> {
+        let is_unread =
+            |at: &usize| !lines[*at].is_blind && tried[*at].is_none() && snapshots[*at].is_none();
+        let to_read: Vec<usize> = (0..lines.len()).filter(is_unread).collect();
         let mut batch = self.client.batch();
         for at in to_read.iter() {
             batch.read(&lines[*at].key);
@@ -400,7 +424,7 @@ impl<'a> Applier<'a> {
                 Err(error) => note_error(&mut tried[at], Some(error), self.options.is_restore)?,
             }
         }
-        Ok(snapshots)
+        Ok(())
     }
 }
 

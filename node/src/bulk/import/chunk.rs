@@ -84,7 +84,7 @@ pub(super) type LineOutcome = (u64, Result<LineEffect, String>);
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LineEffect {
     Imported,
-    /// Its key was to be absent, and was not.
+    /// Its key was to be absent, and was not. In a restore in place: its key had not changed.
     Skipped,
     /// All its values have expired.
     Expired,

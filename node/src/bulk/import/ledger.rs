@@ -163,6 +163,12 @@ impl Ledger {
         self.is_all_counted || self.counted.keys().any(|id| !id.sets)
     }
 
+    /// Returns whether a counter operation of the line with this number may have been sent.
+    pub(super) fn has_counted_line(&self, line: u64) -> bool {
+        let first = CountId { line, hash: [0; 16], index: 0, sets: false };
+        self.counted.range(first..).next().is_some_and(|(id, _)| id.line == line)
+    }
+
     /// Returns the state of an operation.
     pub(super) fn counted(&self, id: &CountId) -> Option<&Counted> {
         if self.is_all_counted && !id.sets { Some(&Counted::Done) } else { self.counted.get(id) }

@@ -23,6 +23,8 @@ pub(crate) struct ImportOptions {
 
     pub(super) counters: Counters,
     pub(super) values: ValuesAs,
+    /// Whether a key also loses the content that its record lacks.
+    pub(super) is_exact: bool,
     /// The condition of writes to a consistent keyspace.
     pub(super) condition: Condition,
     /// Acks that each write waits for; `None` for the keyspace's.
@@ -54,6 +56,7 @@ impl ImportOptions {
             has_records: args.input.columns.keys.is_empty(),
             counters: if args.documents { Counters::Set } else { Counters::Add },
             values,
+            is_exact: false,
             condition: if args.if_absent { Condition::Absent } else { Condition::Always },
             w: args.w,
             without_expiry: args.without_expiry,
@@ -72,6 +75,7 @@ impl ImportOptions {
             has_records: true,
             counters: Counters::Add,
             values: ValuesAs::Replacements,
+            is_exact: false,
             condition: Condition::Always,
             w: None,
             without_expiry,
@@ -84,6 +88,11 @@ impl ImportOptions {
     /// data needs that, or it would add the saved count to the present one.
     pub(crate) fn setting_counters(self) -> Self {
         Self { counters: Counters::Set, ..self }
+    }
+
+    /// Makes each key equal to its record, also by removing content.
+    pub(crate) fn exact(self) -> Self {
+        Self { is_exact: true, ..self.setting_counters() }
     }
 
     /// Returns the record of a line; `None` for an obsolete row.

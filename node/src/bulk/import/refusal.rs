@@ -66,7 +66,7 @@ pub(super) fn is_forbidden(reason: &str) -> bool {
 
 /// Whether the error concerns only this line. It must not end the import: the writer of one key
 /// could then stop every restore.
-pub(super) fn concerns_only_line(error: &Error, is_restore: bool) -> bool {
+pub(crate) fn concerns_only_line(error: &Error, is_restore: bool) -> bool {
     if let Error::Request(RequestError::QuotaExceeded {
         quota: Quota::StoredBytes, scope, ..
     }) = error

@@ -35,6 +35,7 @@ mod own_data;
 mod policy;
 mod program;
 mod quotas;
+mod recovery;
 mod refusals;
 mod regions;
 mod repair;

@@ -15,13 +15,14 @@ use object_store::client::{
 use object_store::{ClientOptions, ObjectMeta};
 use shoal_protocol::address::KeyspaceName;
 
-use super::{BackupId, LOCKS, MANIFESTS, PARTS};
+use super::{BackupId, HOLD_PREFIX, LOCKS, MANIFESTS, PARTS};
 
-/// Returns whether a path is exactly that of a manifest, a part or a lock.
+/// Returns whether a path is exactly that of a manifest, a part, a lock or a hold.
 pub(super) fn is_own(path: &str) -> bool {
     id_of_manifest(path).is_some()
         || number_of_part(path).is_some()
         || below(LOCKS, path).is_some_and(is_unique_name)
+        || path.strip_prefix(HOLD_PREFIX).is_some_and(is_unique_name)
 }
 
 pub(super) fn id_of_manifest(path: &str) -> Option<BackupId> {
@@ -56,7 +57,7 @@ fn is_unique_name(name: &str) -> bool {
     name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Lists a folder of a local repository. Leaves out the times, which only locks in S3 need.
+/// Lists a folder of a local repository.
 pub(super) fn of_directory(root: &Path, folder: &str) -> io::Result<Vec<ObjectMeta>> {
     let mut files = Vec::new();
     for entry in if_present(root.join(folder).read_dir())?.into_iter().flatten() {
@@ -69,7 +70,7 @@ pub(super) fn of_directory(root: &Path, folder: &str) -> io::Result<Vec<ObjectMe
                 if_present(root.join(&path).metadata())?.filter(|found| found.is_file())
         {
             let location = path.into();
-            let last_modified = Default::default();
+            let last_modified = file.modified()?.into();
             files.push(ObjectMeta {
                 location,
                 last_modified,
