@@ -848,7 +848,7 @@ test('the page of tenants shows the use of the node, and how to set a storage qu
 
 test('the page of requests names a query by its shape', async (t) => {
   await cluster.run(['count', 'docs/mail', '--where', 'recipient=ada']);
-  const page = await tab(t, 'requests');
+  const page = await tab(t, 'requests', { token: admin });
   await page.locator('#costs tr', { hasText: 'count docs/mail where recipient = ?' }).waitFor();
   await pictures(page, 'requests');
 });

@@ -37,6 +37,7 @@ mod own_data;
 mod policy;
 mod program;
 mod quotas;
+mod recovery;
 mod refusals;
 mod regions;
 mod repair;
