@@ -91,5 +91,6 @@ const FILES: &[(&str, &str)] = texts![
     "runbooks/slow-requests.txt",
     "runbooks/split-network.txt",
     "runbooks/stalled-repair.txt",
+    "runbooks/undoing.txt",
     "runbooks/upgrading.txt",
 ];

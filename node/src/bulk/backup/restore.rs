@@ -18,6 +18,7 @@ use bytes::Bytes;
 use serde_json::json;
 use shoal_client::{Client, Keyspace, KeyspaceChange, KeyspaceInfo};
 use shoal_protocol::address::{COLLECTION_BYTES_MAX, KeyspaceName, decode_part};
+use shoal_protocol::client::BulkAction;
 use shoal_protocol::policy::ACCESS_KEYSPACE;
 
 use self::newer_keys::{NewerKeys, RemovedKeys};
@@ -45,7 +46,8 @@ use crate::terminal::progress;
 /// Without --in-place or --as-new, the keyspaces must not exist yet or be empty.
 /// The cluster can have any number of nodes. A keyspace that the restore creates itself is filled
 /// several times as fast as an existing one. To continue an interrupted restore, run the same
-/// command again. Let clients write only after it has ended.
+/// command again. Let clients write only after it has ended, because the backup can win over their
+/// writes.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("moment").args(["backup", "at"]))]
 pub(crate) struct Args {
@@ -470,6 +472,9 @@ impl Restore<'_> {
         }
 
         let keyspace = self.client.keyspace(into.as_str()).await?;
+        let action = BulkAction::Restore(self.id.to_string());
+        self.client.announce(into.clone(), self.args.collection.clone(), action).await?;
+
         let progress_dir = self.progress_dir_of(saved, keyspace.info());
         let importer = self.importer(saved, keyspace.clone());
         let mut batches = Batches::open(importer, progress_dir.clone(), self.args.jobs)?;

@@ -11,6 +11,7 @@ const TITLES = {
   'lost-region': 'A region is lost',
   'slow-link': 'A link between regions is slow',
   'slow-requests': 'Requests are slow',
+  undoing: 'Undoing a mistake',
   'full-disk': 'A disk is full',
   'damaged-disk': 'A disk is damaged',
   'stalled-repair': 'Repair is stalled',
