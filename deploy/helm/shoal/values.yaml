@@ -62,7 +62,8 @@ backup:
   secretName: ""
   # Options of `shoal backup run`, which makes a backup each minute and deletes old ones.
   # Without --jobs, its memory would follow the processors of the host.
-  args: [--jobs=4]
+  # Remove --init after the first backup: a wrong or emptied repository is then an error.
+  args: [--init, --jobs=4]
   # A CronJob that reads all files, and fails if one is damaged.
   verify: { schedule: "40 3 * * 0", args: [--all] }
   resources:

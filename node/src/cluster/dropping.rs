@@ -20,7 +20,8 @@ pub(crate) struct DropArgs {
     /// Name of the keyspace.
     #[arg(value_parser = name)]
     name: KeyspaceName,
-    /// Free the space at once, also that of earlier drops of this name. This cannot be undone.
+    /// Free the space at once: that of the keyspace in use, or of the earlier drops of this name.
+    /// If there are both, choose with --id. This cannot be undone.
     #[arg(long)]
     now: bool,
     /// Free only the keyspace with this id; see `shoal keyspace list --dropped`.
@@ -163,7 +164,7 @@ pub(super) async fn undrop(args: UndropArgs, client: &Client) -> Result<Keyspace
     })?;
     if info.name != args.name {
         note(format_args!(
-            "note: restart Rust services that have made no request since the drop; their handles of {} would reach {}",
+            "note: browsers and Rust services that have missed the drop of {} now reach {}, if their tokens have rights for it",
             args.name, info.name
         ));
     }

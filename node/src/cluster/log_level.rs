@@ -49,6 +49,10 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 
 fn filter(text: &str) -> Result<String, String> {
     EnvFilter::try_new(text).map_err(|error| error.to_string())?;
+    if text.contains('[') {
+        return Err("name only targets and levels, as in `info,shoal_core=debug`".to_owned());
+    }
+
     // The library takes any other word for the name of a module, so a typo would end all logging.
     match text.split(',').find(|part| !part.contains('=') && part.parse::<LevelFilter>().is_err()) {
         Some(word) => Err(format!("`{word}` is no level; use error, warn, info, debug or trace")),

@@ -32,7 +32,11 @@ pub(crate) fn begin(filter: EnvFilter, format: LogFormat) {
     let initial = filter.to_string();
     let (filter, handle) = reload::Layer::new(filter);
     shoal_server::on_log_filter(move |text| {
-        // No operator may end the audit log, least of all without a line about it.
+        // No operator may end the audit log, least of all without a line about it. A directive
+        // with spans or fields would be more specific than the one that keeps it on.
+        if text.is_some_and(|text| text.contains('[')) {
+            return tracing::warn!("ignored a log filter with spans or fields");
+        }
         let text = text.map_or_else(|| initial.clone(), |text| format!("{text},audit=info"));
         match EnvFilter::try_new(&text) {
             Ok(filter) => _ = handle.reload(filter),

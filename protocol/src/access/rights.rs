@@ -367,6 +367,15 @@ impl Rights {
             || self.policy().is_some_and(has_role)
     }
 
+    /// Returns whether any grant allows a change of some key in this keyspace.
+    #[must_use]
+    pub fn may_change(&self, keyspace: &KeyspaceName) -> bool {
+        self.any(|grant| {
+            grant.right != Right::Read
+                && grant.keyspace.as_ref().is_none_or(|name| name == keyspace)
+        })
+    }
+
     /// Returns the most memory that the grants take.
     #[must_use]
     pub fn bytes_count(&self) -> usize {

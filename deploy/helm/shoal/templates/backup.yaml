@@ -15,7 +15,7 @@ spec:
     metadata:
       labels: {{- include "shoal.backupLabels" . | nindent 8 }}
     spec:
-      {{- include "shoal.backupPod" (list . "run" (prepend $backup.args "--init")) | nindent 6 }}
+      {{- include "shoal.backupPod" (list . "run" $backup.args) | nindent 6 }}
 ---
 apiVersion: batch/v1
 kind: CronJob

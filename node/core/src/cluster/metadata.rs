@@ -358,6 +358,11 @@ impl ClusterMetadata {
         self.copies.keyspaces.get(&id)
     }
 
+    /// Returns the keyspaces that an undrop has given another name.
+    pub fn renamed_keyspaces(&self) -> impl Iterator<Item = &KeyspaceInfo> {
+        self.copies.renamed.iter().filter_map(|id| self.keyspace_by_id(*id))
+    }
+
     /// Returns the keyspaces that were dropped, and can be brought back.
     #[must_use]
     pub const fn hidden_keyspaces(&self) -> &std::collections::BTreeSet<KeyspaceId> {

@@ -50,6 +50,9 @@ type Shapes = BTreeMap<RequestShape, ShapeRecord>;
 struct ShapeRecord {
     keyspace: KeyspaceId,
     totals: RequestTotals,
+    /// The rank of the shape that this one has displaced. Without it, a new shape would always be
+    /// the next to go, however often it is sent (Metwally et al., "Space-Saving", 2005).
+    inherited_us: u64,
     /// Set once a request has examined far too many rows.
     wanted: Option<WantedIndexes>,
     next_line_at: Instant,
@@ -83,12 +86,13 @@ impl RequestCosts {
     ) {
         self.end_periods(now);
         let shape = request.shape(info);
-        if self.current.len() >= SHAPES_COUNT_MAX && !self.current.contains_key(&shape) {
-            self.forget_cheapest();
-        }
+        let needs_room =
+            self.current.len() >= SHAPES_COUNT_MAX && !self.current.contains_key(&shape);
+        let inherited_us = if needs_room { self.forget_cheapest() } else { 0 };
         let new = ShapeRecord {
             keyspace: info.id,
             totals: RequestTotals::default(),
+            inherited_us,
             wanted: None,
             next_line_at: now,
         };
@@ -155,11 +159,12 @@ impl RequestCosts {
         }
     }
 
-    fn forget_cheapest(&mut self) {
-        let cheapest = self.current.iter().min_by_key(|(_, record)| record.totals.time_us);
-        if let Some(shape) = cheapest.map(|(shape, _)| shape.clone()) {
-            self.current.remove(&shape);
-        }
+    /// Removes the shape with the lowest rank, and returns that rank.
+    fn forget_cheapest(&mut self) -> u64 {
+        let rank = |record: &ShapeRecord| record.inherited_us + record.totals.time_us;
+        let cheapest = self.current.iter().min_by_key(|(_, record)| rank(record));
+        let shape = cheapest.map(|(shape, _)| shape.clone());
+        shape.and_then(|shape| self.current.remove(&shape)).map_or(0, |record| rank(&record))
     }
 }
 

@@ -70,6 +70,7 @@ impl<T: Copy> ReportView<'_, T> {
             let regions: Vec<&str> = rings.target().regions(info.spec.class).collect();
             if let ([home, _], Some(area), true) =
                 (&regions[..], &info.area, info.spec.class.is_spread)
+                && !self.view.metadata.hidden_keyspaces().contains(&info.id)
             {
                 // An area can have the name of a keyspace.
                 let (subject, area) = match audience {

@@ -53,8 +53,8 @@ struct AuditedRequest {
     by: Arc<Principal>,
     /// Description of the change, if the request changes the cluster.
     change: Option<String>,
-    /// Whether any client may make this change as often as it likes, so that its lines are limited.
-    is_unlimited: bool,
+    /// Any writer may announce as often as it likes, so the rate of these lines is limited.
+    is_announcement: bool,
     /// The request's id over HTTP (`X-Request-Id`).
     name: Option<Arc<str>>,
 }
@@ -94,11 +94,11 @@ impl Audit {
         let may_be_logged = by.check_rights(request).is_ok() && by.rights.user().is_none();
         let change = if may_be_logged { change(request) } else { None };
         if change.is_some() || self.auth == Auth::On {
-            let is_unlimited =
+            let is_announcement =
                 matches!(request, ClientRequest::Keyspace(KeyspaceRequest::Announce { .. }));
             self.in_flight.insert(
                 of,
-                AuditedRequest { by: Arc::clone(by), change, is_unlimited, name: None },
+                AuditedRequest { by: Arc::clone(by), change, is_announcement, name: None },
             );
         }
     }
@@ -124,7 +124,7 @@ impl Audit {
         result: &Result<ClientResponse, RequestError>,
         now: Instant,
     ) {
-        let Some(AuditedRequest { by: principal, change, is_unlimited, name }) =
+        let Some(AuditedRequest { by: principal, change, is_announcement, name }) =
             self.in_flight.remove(&of)
         else {
             return;
@@ -138,7 +138,7 @@ impl Audit {
         let (by, credential, address) = fields(&principal);
         match (refusal(result), result, change) {
             (Some(error), _, _) => self.refused(now, &principal, request, error),
-            (None, Ok(_), Some(change)) if is_unlimited => {
+            (None, Ok(_), Some(change)) if is_announcement => {
                 if let Some(others) = self.take_line(now, by) {
                     let others = Some(others).filter(|count| *count > 0);
                     info!(target: "audit", by, credential, address, request, others, "{change}");
@@ -167,11 +167,11 @@ impl Audit {
 
     /// Ends the requests of a client that has disconnected. Their changes are logged nevertheless.
     pub(crate) fn gone(&mut self, connections: &BTreeSet<ConnectionId>) {
-        for (_, AuditedRequest { by, change, is_unlimited, name }) in
+        for (_, AuditedRequest { by, change, is_announcement, name }) in
             self.in_flight.extract(|(of, _), _| connections.contains(of))
         {
             // A client that announces something does it only after the response.
-            if let Some(change) = change.filter(|_| !is_unlimited) {
+            if let Some(change) = change.filter(|_| !is_announcement) {
                 let (by, credential, address) = fields(&by);
                 let request = name.as_deref();
                 info!(
@@ -298,7 +298,10 @@ fn change(request: &ClientRequest) -> Option<String> {
                 Some(match action {
                     BulkAction::Clear => format!("clear {place}"),
                     BulkAction::Restore(backup) => {
-                        format!("restore {place} from backup {backup:.64}")
+                        format!(
+                            "restore {place} from backup {:.64}",
+                            encode_part(backup.as_bytes())
+                        )
                     }
                 })
             }

@@ -82,7 +82,7 @@ impl MetadataState {
             let lacks_confinement = wanted.is_confined && !known.area.is_confined;
             if has_other_regions || has_other_consistent_regions || lacks_confinement {
                 return Err(bad(format!(
-                    "area `{name}` exists with other settings; name another area"
+                    "area `{name}` exists with other settings; name another area, or free the dropped keyspaces that use it"
                 )));
             }
             spec.class.area = number;
@@ -228,7 +228,7 @@ impl MetadataState {
         emptied.map_or(Ok(()), |number| {
             let name = before.area(number).map_or(Area::DEFAULT, |area| area.name.as_str());
             Err(refused(format!(
-                "no node would be left to hold the data of area `{name}`; add a node or a region to it first"
+                "no node would be left to hold the data of area `{name}`; add a node or a region to it first, or drop its keyspaces with `--now`"
             )))
         })
     }

@@ -35,6 +35,8 @@ pub(super) struct Copies {
     pub(super) keyspaces: BTreeMap<KeyspaceId, KeyspaceInfo>,
     /// Those of `keyspaces` that were dropped, and can be brought back.
     pub(super) hidden: BTreeSet<KeyspaceId>,
+    /// Those of `keyspaces` that an undrop has given another name.
+    pub(super) renamed: BTreeSet<KeyspaceId>,
     pub(super) indexes: BTreeMap<KeyspaceId, Vec<Index>>,
     pub(super) founded: Option<Proposal>,
     pub(super) active: Vec<Layout>,
@@ -56,6 +58,7 @@ impl Copies {
             view: ViewId(0),
             keyspaces: BTreeMap::new(),
             hidden: BTreeSet::new(),
+            renamed: BTreeSet::new(),
             indexes: BTreeMap::new(),
             founded: None,
             active: Vec::new(),
@@ -95,8 +98,9 @@ impl Copies {
         // Keyspaces show their areas, which are in the layouts.
         if encoded.schema.fingerprint != self.encoded.schema.fingerprint || active != self.active {
             self.keyspaces = durable.keyspaces();
-            self.hidden =
-                durable.dropped_keyspaces().iter().map(|dropped| dropped.info.id).collect();
+            self.hidden = durable.keyspaces.ids_where(|record| record.dropped().is_some());
+            self.renamed =
+                durable.keyspaces.ids_where(|record| *record.name() != record.created_name);
             self.indexes = durable
                 .keyspaces
                 .records

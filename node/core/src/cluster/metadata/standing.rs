@@ -12,6 +12,8 @@
 //!
 //! Source: docs/design/layouts.md#dropping-a-keyspace.
 
+use std::collections::BTreeSet;
+
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::DroppedKeyspace;
 use shoal_protocol::id::KeyspaceId;
@@ -42,6 +44,13 @@ impl KeyspaceRecord {
 }
 
 impl KeyspaceTable {
+    pub(super) fn ids_where(
+        &self,
+        is_wanted: impl Fn(&KeyspaceRecord) -> bool,
+    ) -> BTreeSet<KeyspaceId> {
+        self.records.iter().filter(|(_, record)| is_wanted(record)).map(|(id, _)| *id).collect()
+    }
+
     /// Hides a keyspace, or shows it again.
     pub(super) fn set_standing(&mut self, id: KeyspaceId, standing: Standing) {
         if let Some(record) = self.records_mut().get_mut(&id) {
@@ -54,9 +63,7 @@ impl KeyspaceTable {
     pub(super) fn purge_dropped_before(&mut self, horizon: Day) {
         let is_due =
             |record: &KeyspaceRecord| record.dropped().is_some_and(|(day, _)| day < horizon);
-        let due: Vec<KeyspaceId> =
-            self.records.iter().filter(|(_, record)| is_due(record)).map(|(id, _)| *id).collect();
-        for id in due {
+        for id in self.ids_where(is_due) {
             self.purge(id);
         }
     }

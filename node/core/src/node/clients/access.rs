@@ -22,6 +22,7 @@ use shoal_protocol::policy::ACCESS_KEYSPACE;
 use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::time::{Now, WallTime};
 
+use super::lookups::has_keyspace_id;
 use crate::node::Node;
 
 /// An authenticated caller and its rights.
@@ -94,8 +95,14 @@ impl Principal {
                     rights.check(Right::Admin, name, None)?;
                     rights.check(Right::Admin, new_name.as_ref().unwrap_or(name), None)
                 }
-                // The writes themselves are checked later. The audit log has no lines for users.
-                KeyspaceRequest::Announce { name, .. } if rights.reach(name) => Ok(()),
+                // The writes themselves are checked later. The audit log has no lines for users,
+                // whose rights can also come from their groups.
+                KeyspaceRequest::Announce { name, .. }
+                    if rights.may_change(name)
+                        || (rights.user().is_some() && rights.reach(name)) =>
+                {
+                    Ok(())
+                }
                 KeyspaceRequest::Announce { name, .. } => rights.check(Right::Write, name, None),
                 KeyspaceRequest::Show { name }
                 | KeyspaceRequest::Indexes { name, request: IndexRequest::List } => {
@@ -279,7 +286,17 @@ impl Node {
         request: &ClientRequest,
     ) -> Result<(), RequestError> {
         self.check_proof(now, principal)?;
-        principal.check_rights(request)
+        principal.check_rights(request)?;
+
+        // A client that has missed a drop still has the id, which is valid again after an undrop.
+        // If the keyspace now has a name for which the client has no right, `forbidden` would last
+        // for ever. This error makes it look up the name that it knows.
+        for info in self.cluster.metadata.renamed_keyspaces() {
+            if has_keyspace_id(request, |id| id == info.id) && !principal.rights.reach(&info.name) {
+                return Err(RequestError::KeyspaceGone { id: info.id });
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn credentials_report(&self) -> ClientResponse {

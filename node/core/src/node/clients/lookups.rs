@@ -134,22 +134,30 @@ impl Lookups {
     }
 }
 
+/// Returns whether a request has the id of a keyspace that passes the test.
+pub(super) fn has_keyspace_id(request: &ClientRequest, test: impl Fn(KeyspaceId) -> bool) -> bool {
+    match request {
+        ClientRequest::Data(request) => test(request.subject().keyspace),
+        ClientRequest::Batch(items) => items.iter().any(|item| test(item.place().keyspace)),
+        ClientRequest::Turn(turn) => turn.places.iter().any(|place| test(place.keyspace)),
+        ClientRequest::Transaction(transaction) => {
+            transaction.actions.iter().any(|action| test(action.place.keyspace))
+        }
+        ClientRequest::Cluster(ClusterRequest::Explain { place }) => test(place.keyspace),
+        ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => false,
+    }
+}
+
 impl Node {
     /// Returns whether a request names a keyspace that this node does not know.
     pub(crate) fn names_unknown_keyspace(&self, request: &ClientRequest) -> bool {
         match request {
-            ClientRequest::Data(request) => !self.knows(request.subject().keyspace),
-            ClientRequest::Batch(items) => {
-                items.iter().any(|item| !self.knows(item.place().keyspace))
-            }
-            ClientRequest::Turn(turn) => {
-                turn.places.iter().any(|place| !self.knows(place.keyspace))
-            }
-            ClientRequest::Transaction(transaction) => {
-                transaction.actions.iter().any(|action| !self.knows(action.place.keyspace))
-            }
-            ClientRequest::Cluster(ClusterRequest::Explain { place }) => {
-                !self.knows(place.keyspace)
+            ClientRequest::Data(_)
+            | ClientRequest::Batch(_)
+            | ClientRequest::Turn(_)
+            | ClientRequest::Transaction(_)
+            | ClientRequest::Cluster(ClusterRequest::Explain { .. }) => {
+                has_keyspace_id(request, |id| !self.knows(id))
             }
             ClientRequest::Keyspace(
                 KeyspaceRequest::Show { name }

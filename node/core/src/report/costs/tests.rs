@@ -57,3 +57,17 @@ fn a_shape_is_forgotten_after_two_periods() {
     });
     assert_eq!(counts, [1, 0]);
 }
+
+#[test]
+fn a_frequent_quick_shape_that_begins_late_survives_a_flood_of_rare_ones() {
+    let mut costs = RequestCosts::new(Instant(0));
+    for number in 0..SHAPES_COUNT_MAX {
+        note(&mut costs, Instant(0), &format!("old{number}"), 5);
+    }
+    for number in 0..100 {
+        note(&mut costs, Instant(0), "frequent", 2);
+        note(&mut costs, Instant(0), &format!("new{number}"), 5);
+    }
+    let costliest = costs.current.iter().max_by_key(|(_, record)| record.totals.time_us).unwrap();
+    assert_eq!(costliest.0.query, "where frequent = ?");
+}

@@ -2,6 +2,7 @@
 //! costly query, and change the log level.
 
 use serde_json::{Value, json};
+use shoal_client::Client;
 
 use super::access::{http, run_as};
 use super::program::Done;
@@ -58,6 +59,8 @@ fn a_dropped_keyspace_comes_back_with_its_indexes_and_quotas_and_the_audit_log_t
     run(&servers, "get app/todos/1").fails("not_found", 3);
     run_as(&servers, token.trim(), &["get", "old/todos/1"]).fails("forbidden", 7);
 
+    let reader = ok("token create reader --grant read:*");
+    assert_eq!(http(&servers, "POST /v1/keyspaces/old/clears", Some(reader.trim()), "{}").0, 403);
     ok("clear old/todos --dry-run");
     ok("clear old/todos --yes");
     ok("keyspace drop old --yes");
@@ -71,6 +74,21 @@ fn a_dropped_keyspace_comes_back_with_its_indexes_and_quotas_and_the_audit_log_t
     let freed = format!("drop keyspace old ({id}) for good");
     let expected = ["undrop keyspace app as old", "clear old/todos", "drop keyspace old", &freed];
     assert_eq!(about_old[..4], expected);
+}
+
+#[tokio::test]
+async fn a_client_that_has_missed_the_drop_follows_its_name_and_not_the_renamed_keyspace() {
+    let servers = start(1);
+    let ok = |line: &str| run(&servers, line).ok();
+    let token = ok("token create service --grant write:app");
+    let client = Client::builder().token(token.trim()).connect(servers.url(0)).await.unwrap();
+    let notes = client.documents::<Value>("app/notes").await.unwrap();
+
+    ok("keyspace drop app --yes");
+    ok("keyspace create app --conflict lww");
+    ok("keyspace undrop app --as old");
+    notes.put("1", &json!({ "text": "new" })).await.unwrap();
+    assert_eq!([ok("count app/notes"), ok("count old/notes")], ["1\n", "0\n"]);
 }
 
 #[test]
@@ -126,6 +144,7 @@ fn the_log_level_changes_while_the_node_runs_and_the_audit_log_stays_on() {
     let mut servers = start(1);
     let ok = |line: &str| run(&servers, line).ok();
     assert_eq!(run(&servers, "log-level dbug").code, Some(2));
+    assert_eq!(run(&servers, "log-level info,audit[{by}]=off").code, Some(2));
     run(&servers, "log-level debug --node nobody").fails("usage", 2);
 
     ok("put app/c/before 1");

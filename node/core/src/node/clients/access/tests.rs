@@ -157,7 +157,7 @@ fn after_keyspace(last: &KeyspaceRequest) -> Option<KeyspaceRequest> {
             KeyspaceRequest::Undrop { name, id: None, new_name: None }
         }
         KeyspaceRequest::Undrop { .. } => KeyspaceRequest::List,
-        // Callers may send these if they may send `Show` and `List`.
+        // Callers may send these if they may send `List`, or write any key.
         KeyspaceRequest::List | KeyspaceRequest::ListDropped | KeyspaceRequest::Announce { .. } => {
             return None;
         }
