@@ -23,11 +23,30 @@ impl Arena {
         }
         self.used_bytes += bytes.len();
         if self.free.capacity() < bytes.len() {
-            // Chunks grow, because many pages have only a few rows.
-            self.free = BytesMut::with_capacity(self.used_bytes.min(CHUNK_BYTES_MAX));
+            // Chunks begin small, because many pages have only a few rows.
+            self.free = BytesMut::with_capacity((4 * self.used_bytes).min(CHUNK_BYTES_MAX));
         }
         self.free.extend_from_slice(&bytes);
         self.free.split().freeze()
+    }
+}
+
+/// Copies the names of consecutive rows, which usually have the same collection.
+#[derive(Debug, Default)]
+pub struct RowNames {
+    arena: Arena,
+    /// The collection of the last row.
+    collection: Bytes,
+}
+
+impl RowNames {
+    /// Returns the same collection and key.
+    pub fn alloc(&mut self, collection: &[u8], key: &[u8]) -> (Bytes, Bytes) {
+        // Comparing empty slices is slow.
+        if collection.is_empty() || self.collection != collection {
+            self.collection = self.arena.alloc(Cow::Borrowed(collection));
+        }
+        (self.collection.clone(), self.arena.alloc(Cow::Borrowed(key)))
     }
 }
 

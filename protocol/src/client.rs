@@ -332,7 +332,7 @@ pub struct Written {
     pub at_least_once: bool,
 }
 
-/// One row of a page.
+/// One row of a page. A page reads it as a `BorrowedRow`, which must have the same fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
     /// The collection.

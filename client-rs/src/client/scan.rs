@@ -30,6 +30,7 @@ use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::object::{DocumentLifetime, Element, LeaseTerms, Operation, Skim, Value, View};
 use shoal_protocol::query::{Aggregate, FieldPath, Query};
 use shoal_protocol::region::Level;
+use shoal_protocol::time::WallTime;
 
 pub use self::aggregate::Aggregates;
 pub use self::select::{Select, SelectedRow};
@@ -110,6 +111,11 @@ pub struct Row {
 }
 
 impl Row {
+    /// Returns whether all content has expired since the node has read the row.
+    const fn has_expired(&self) -> bool {
+        matches!(self.view, Some(View::Absent))
+    }
+
     /// Returns the value of a register; `None` for any other type and in a scan of keys only.
     ///
     /// # Errors
@@ -342,8 +348,15 @@ impl Scan {
     pub async fn page(&self) -> Result<Page, Error> {
         let mut scan = self.clone();
         let Page { rows, cursor, complete, left_out, index, examined } = scan.next_page().await?;
-        let rows = rows.into_iter().filter_map(|row| scan.decode(row)).collect::<Result<_, _>>()?;
-        Ok(Page { rows, cursor, complete, left_out, index, examined })
+        let now = self.client.time();
+        let mut decoded = Vec::with_capacity(rows.len());
+        for row in rows {
+            let row = scan.row_at(row, now)?;
+            if !row.has_expired() {
+                decoded.push(row);
+            }
+        }
+        Ok(Page { rows: decoded, cursor, complete, left_out, index, examined })
     }
 
     /// Like [`page`](Self::page), but leaves it to the caller to `decode` one row at a time.
@@ -383,7 +396,8 @@ impl Scan {
     #[doc(hidden)]
     #[must_use]
     pub fn decode(&self, row: client::Row) -> Option<Result<Row, Error>> {
-        self.row(row).map(|row| Some(row).filter(|row| row.view != Some(View::Absent))).transpose()
+        let row = self.row(row);
+        if row.as_ref().is_ok_and(Row::has_expired) { None } else { Some(row) }
     }
 
     /// Returns a stream of all rows. It ends after an error of `page`.
@@ -584,10 +598,13 @@ impl Scan {
     }
 
     pub(super) fn row(&self, row: client::Row) -> Result<Row, Error> {
-        let skim = self
-            .request
-            .values
-            .then(|| Skim::of(&row.object, self.info.spec.conflict(), self.client.time()));
+        self.row_at(row, self.client.time())
+    }
+
+    /// Decodes a row as it shows at the time `now`.
+    fn row_at(&self, row: client::Row, now: WallTime) -> Result<Row, Error> {
+        let skim =
+            self.request.values.then(|| Skim::of(&row.object, self.info.spec.conflict(), now));
         let skim =
             skim.transpose().map_err(|error| Error::Protocol { reason: error.to_string() })?;
         let (lifetime, view) =
@@ -600,9 +617,8 @@ impl Scan {
             view.is_some() && (self.pinned.is_some() || self.info.spec.kind.has_versions());
         let object = needs_object.then(|| decode(&row.object)).transpose()?;
         let versioned = object.as_ref().filter(|_| self.info.spec.kind.has_versions());
-        let view = versioned
-            .map(|object| object.client_view(self.info.spec.conflict(), self.client.time()))
-            .or(view);
+        let view =
+            versioned.map(|object| object.client_view(self.info.spec.conflict(), now)).or(view);
         let (version, lease) =
             object.map(|object| version_in(&self.info, &object)).unwrap_or_default();
         Ok(Row {

@@ -334,7 +334,11 @@ async fn next_frame(
         if let Some(frame) = frames.next_frame().map_err(|error| error.to_string())? {
             return Ok(Some(frame));
         }
-        frames.buffer().reserve(READ_BYTES);
+        // Making room copies the beginning of the next frame, so it is not done for each read.
+        let buffer = frames.buffer();
+        if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
+            buffer.reserve(READ_BYTES);
+        }
         match reader.read_buf(frames.buffer()).await {
             Ok(0) if frames.buffer().is_empty() => return Ok(None),
             Ok(0) => return Err("the connection ended within a frame".into()),

@@ -258,7 +258,7 @@ pub struct Examination {
 #[derive(Clone, Debug)]
 pub enum JoinedKeys {
     /// In ascending order.
-    Only(Vec<RowKey>),
+    Only(Arc<Vec<RowKey>>),
     All,
 }
 

@@ -55,8 +55,8 @@ pub struct Delta<'a> {
 #[derive(Clone, Debug)]
 pub struct MemtableEntry {
     held: EntryForm,
-    /// The digest of the encoded form, once a scan has needed it. As a `Digest`, its alignment
-    /// would make each entry a third larger.
+    /// The digest of an encoded form without siblings, once a scan has needed it. As a `Digest`,
+    /// its alignment would make each entry a third larger.
     digest: OnceLock<[u8; 16]>,
     /// Number of deltas joined, up to 255.
     joined_count: u8,
@@ -274,13 +274,19 @@ impl MemtableEntry {
         }
     }
 
-    /// Returns the digest of the key's `object`, which `compute` finds. If that is just this entry,
-    /// the result is kept, so that each further scan need not hash it again.
-    pub(crate) fn digest_of(&self, object: &[u8], compute: impl FnOnce() -> Digest) -> Digest {
-        if !matches!(&self.held, EntryForm::Encoded(bytes) if **bytes == *object) {
-            return compute();
+    /// Returns the canonical bytes and their digest, which `compute` finds, if the entry is encoded
+    /// and has no siblings. Under any rule for conflicts, it is then the object of a key that lies
+    /// nowhere else. The digest is kept, so that further scans need not read the bytes.
+    pub(crate) fn as_plain_object(
+        &self,
+        compute: impl FnOnce(&[u8]) -> Digest,
+    ) -> Option<(&[u8], Digest)> {
+        let EntryForm::Encoded(bytes) = &self.held else { return None };
+        if self.digest.get().is_none() && Object::has_siblings_in(bytes) != Ok(false) {
+            return None;
         }
-        Digest(u128::from_be_bytes(*self.digest.get_or_init(|| compute().0.to_be_bytes())))
+        let digest = self.digest.get_or_init(|| compute(bytes).0.to_be_bytes());
+        Some((bytes, Digest(u128::from_be_bytes(*digest))))
     }
 
     /// Returns whether the unflushed deltas are larger than an object may be. Validation does not

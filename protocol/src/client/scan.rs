@@ -5,6 +5,7 @@
 //! the field's path follow. A dot precedes the path if the first page descended. Source:
 //! docs/design/queries.md.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
@@ -15,6 +16,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Row;
 use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX};
+use crate::arena::{Arena, RowNames};
+use crate::causality::EncodedContext;
 use crate::error::RequestError;
 use crate::id::KeyspaceId;
 use crate::query::Query;
@@ -155,6 +158,7 @@ pub struct Find {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
     /// Rows with content, in scan order.
+    #[serde(deserialize_with = "deserialize_rows")]
     pub rows: Vec<Row>,
     /// Cursor of the next page; `None` at the end. A short or empty page can have one.
     pub cursor: Option<Bytes>,
@@ -180,6 +184,32 @@ pub struct Page {
     /// `Subtotals` combines pages.
     #[serde(default)]
     pub aggregates: Vec<String>,
+}
+
+/// A `Row` that still lies in its message.
+#[derive(Deserialize)]
+struct BorrowedRow<'a> {
+    collection: &'a [u8],
+    key: &'a [u8],
+    object: &'a [u8],
+    #[serde(borrow)]
+    context: Option<&'a [u8]>,
+}
+
+/// Reads the rows of a page into shared chunks. On its own, each row would take five allocations.
+/// Slices of the message would take none, but an application that keeps one key of each page would
+/// then keep all pages in memory.
+fn deserialize_rows<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Row>, D::Error> {
+    let borrowed = Vec::<BorrowedRow<'de>>::deserialize(deserializer)?;
+    let mut names = RowNames::default();
+    let mut arena = Arena::default();
+    let rows = borrowed.into_iter().map(|row| {
+        let (collection, key) = names.alloc(row.collection, row.key);
+        let object = arena.alloc(Cow::Borrowed(row.object));
+        let context = row.context.map(|bytes| EncodedContext(arena.alloc(Cow::Borrowed(bytes))));
+        Row { collection, key, object, context }
+    });
+    Ok(rows.collect())
 }
 
 /// The cursor of a page. Its text form is base64url without padding, and is the same in all
@@ -214,5 +244,29 @@ impl FromStr for Cursor {
         let bytes = URL_SAFE_NO_PAD.decode(text).ok().filter(|bytes| !bytes.is_empty());
         let damaged = || RequestError::BadRequest { reason: "the cursor is damaged".into() };
         bytes.map(|bytes| Self(bytes.into())).ok_or_else(damaged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn the_rows_of_a_decoded_page_are_equal_and_share_allocations() {
+        let row = |number: u8| Row {
+            collection: vec![b'c'; usize::from(number / 40)].into(),
+            key: vec![number; 10].into(),
+            object: vec![number; 100].into(),
+            context: (number != 7).then(|| EncodedContext(vec![number; 40].into())),
+        };
+        let page = Page { rows: (0..100).map(row).collect(), ..Page::default() };
+
+        let decoded: Page = codec::decode(&codec::encode(&page)).unwrap();
+        assert_eq!(decoded, page);
+        let Row { collection, key, object, context } = &decoded.rows[50];
+        for bytes in [collection, key, object, &context.as_ref().unwrap().0] {
+            assert!(!bytes.is_unique());
+        }
     }
 }

@@ -21,7 +21,7 @@ use super::{
     RowRun, RowSummary, Summarize,
 };
 use crate::address::Place;
-use crate::arena::Arena;
+use crate::arena::RowNames;
 use crate::codec;
 use crate::object::{Digest, DigestKey, Object};
 use crate::query::Query;
@@ -154,7 +154,7 @@ impl Summarizer {
             summarizer: self,
             rows: &rows[..count],
             finished: finished && count == rows.len(),
-            names: Names::default(),
+            names: RowNames::default(),
         };
         match self.summarize.detail {
             Detail::Rows => page.by_row(),
@@ -182,7 +182,7 @@ struct RowsPage<'a> {
     summarizer: &'a Summarizer,
     rows: &'a [PageRow<'a>],
     finished: bool,
-    names: Names,
+    names: RowNames,
 }
 
 impl RowsPage<'_> {
@@ -191,14 +191,14 @@ impl RowsPage<'_> {
         let bytes: usize = rows.iter().map(PageRow::bytes_count).sum();
         if bytes <= summarizer.summarize.above_bytes as usize {
             let whole = rows.iter().map(|row| {
-                let (collection, key) = names.of(row);
+                let (collection, key) = row.names(&mut names);
                 (collection, key, row.object.clone())
             });
             return PeerResponse::Rows { rows: whole.collect(), finished };
         }
 
         let summaries = rows.iter().map(|row| {
-            let (collection, key) = names.of(row);
+            let (collection, key) = row.names(&mut names);
             let summary = RowSummary {
                 digest: row.examined.outline.digest,
                 bytes: u32::try_from(row.examined.outline.bytes).unwrap_or(u32::MAX),
@@ -212,27 +212,13 @@ impl RowsPage<'_> {
     fn by_range(mut self, with_runs: bool) -> PeerResponse {
         let rows = self.rows;
         let mut ranges = Vec::new();
-        let mut runs = Vec::new();
-        let mut run = RowRun::default();
         let mut first = 0;
         let mut bytes_left = self.summarizer.summarize.above_bytes as usize;
-        for (at, row) in rows.iter().enumerate() {
-            // Ranges end where the keys say, so that replicas agree on them.
-            let ends_range = at + 1 == rows.len() || is_boundary(&row.collection, row.key);
-
-            // Runs only divide a range: each ends at a match, or after its share of the page.
-            if with_runs {
-                Self::extend(&mut run, row, &mut bytes_left);
-                let has_share = RUNS_COUNT_MIN * run.rows_count() >= rows.len();
-                if ends_range || run.found.is_some() || has_share {
-                    let (collection, key) = self.names.of(row);
-                    runs.push((collection, key, take(&mut run)));
-                }
-            }
-            if ends_range {
-                ranges.push(self.range(first, at + 1, with_runs.then(|| take(&mut runs))));
-                first = at + 1;
-            }
+        // Ranges end where the keys say, so that replicas agree on them.
+        for range in rows.split_inclusive(|row| is_boundary(&row.collection, row.key)) {
+            let runs = with_runs.then(|| self.runs(range, &mut bytes_left));
+            ranges.push(self.range(first, first + range.len(), runs));
+            first += range.len();
         }
 
         // An empty list has a digest, too, to compare with a replica that has rows here.
@@ -240,6 +226,26 @@ impl RowsPage<'_> {
             ranges.push(self.range(0, 0, with_runs.then(Vec::new)));
         }
         PeerResponse::Ranges(ranges)
+    }
+
+    /// Divides a range into runs. Each ends at a match, or after its share of the page.
+    fn runs(
+        &mut self,
+        range: &[PageRow<'_>],
+        bytes_left: &mut usize,
+    ) -> Vec<(Bytes, Bytes, RowRun)> {
+        let found = range.iter().filter(|row| !matches!(row.examined.checked, Some(Err(_))));
+        let mut runs = Vec::with_capacity(found.count() + 1);
+        let mut run = RowRun::default();
+        for (at, row) in range.iter().enumerate() {
+            Self::extend(&mut run, row, bytes_left);
+            let has_share = RUNS_COUNT_MIN * run.rows_count() >= self.rows.len();
+            if at + 1 == range.len() || run.found.is_some() || has_share {
+                let (collection, key) = row.names(&mut self.names);
+                runs.push((collection, key, take(&mut run)));
+            }
+        }
+        runs
     }
 
     /// Adds a row to a run. A match takes its size from `bytes_left`.
@@ -269,8 +275,8 @@ impl RowsPage<'_> {
     ) -> RangeSummary {
         let rows = self.rows;
         let ends_list = self.finished && end == rows.len();
-        let last = rows[..end].last().filter(|_| !ends_list).map(|row| self.names.of(row));
-        let before = rows[..first].last().map(|row| self.names.of(row));
+        let last = rows[..end].last().filter(|_| !ends_list).map(|row| row.names(&mut self.names));
+        let before = rows[..first].last().map(|row| row.names(&mut self.names));
         let (collection, key) = before.or_else(|| self.scan.after.clone()).unwrap_or_default();
         let after = Place { keyspace: self.scan.keyspace, collection, key };
 
@@ -285,26 +291,12 @@ impl RowsPage<'_> {
     }
 }
 
-/// Copies the names of rows into a response, with few allocations.
-#[derive(Default)]
-struct Names {
-    arena: Arena,
-    /// The collection of the last row, which the next one usually shares.
-    collection: Bytes,
-}
-
-impl Names {
-    /// Returns the collection and the key of a row.
-    fn of(&mut self, row: &PageRow<'_>) -> (Bytes, Bytes) {
-        // Comparing empty slices is slow.
-        if row.collection.is_empty() || self.collection[..] != row.collection[..] {
-            self.collection = self.arena.alloc(Cow::Borrowed(&row.collection));
-        }
-        (self.collection.clone(), self.arena.alloc(Cow::Borrowed(row.key)))
-    }
-}
-
 impl PageRow<'_> {
+    /// Copies the collection and the key into a response.
+    fn names(&self, names: &mut RowNames) -> (Bytes, Bytes) {
+        names.alloc(&self.collection, self.key)
+    }
+
     /// Returns the size of the names and the object.
     fn bytes_count(&self) -> usize {
         self.collection.len() + self.key.len() + self.examined.outline.bytes

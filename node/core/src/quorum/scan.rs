@@ -47,7 +47,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::index::{IndexStage, WILD_COUNT_MAX};
-use shoal_protocol::peer::{PeerResponse, RowRun};
+use shoal_protocol::peer::{FoundRow, PeerResponse, RowRun};
 use shoal_protocol::query::Query;
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::invariants::Violation;
@@ -413,12 +413,12 @@ impl ScanPages {
         }
         let stored_bytes = copies.stored_bytes();
         let verdict = self.examiner(cx).copies(&copies);
-        let RowCopies { position, before, .. } = copies;
-        self.record_or_read(
-            cx,
-            verdict,
-            Candidate { position, before, stored_bytes, is_wild: false, shown: None },
-        );
+        if let Verdict::Read(shown) = verdict {
+            let RowCopies { position, before, .. } = copies;
+            self.reads.push(Candidate { position, before, stored_bytes, is_wild: false, shown });
+        } else {
+            self.record(cx, verdict, stored_bytes);
+        }
     }
 
     /// Counts the rows that a replica has passed over, and takes the one that it has found at
@@ -434,21 +434,21 @@ impl ScanPages {
         cx.noted.deleted_rows += u64::from(run.deleted_count);
         cx.noted.filtered_rows += u64::from(run.filtered_count);
         self.walk.exempt(run.deleted_count as usize, run.deleted_bytes as usize);
-        if let Some(found) = run.found {
-            let verdict = self.examiner(cx).found(&position, found);
-            self.record_or_read(
-                cx,
-                verdict,
-                Candidate { position, before, stored_bytes: 0, is_wild: false, shown: None },
-            );
-        }
-    }
 
-    fn record_or_read(&mut self, cx: &mut OpContext<'_>, verdict: Verdict, candidate: Candidate) {
-        if let Verdict::Read(shown) = verdict {
-            self.reads.push(Candidate { shown, ..candidate });
-        } else {
-            self.record(cx, verdict, candidate.stored_bytes);
+        match run.found {
+            None => {}
+            Some(_) if !self.selection.selects(&position) => self.record(cx, Verdict::Filtered, 0),
+            Some(FoundRow::Match(found)) => {
+                let verdict = self.examiner(cx).locate(position, found);
+                self.record(cx, verdict, 0);
+            }
+            Some(FoundRow::Read) => self.reads.push(Candidate {
+                position,
+                before,
+                stored_bytes: 0,
+                is_wild: false,
+                shown: None,
+            }),
         }
     }
 

@@ -3,12 +3,10 @@
 //! Invariant: a page with damaged rows is refused, because without these rows it would look
 //! complete.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use shoal_protocol::address::Place;
-use shoal_protocol::arena::Arena;
+use shoal_protocol::arena::RowNames;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::Tenant;
 use shoal_protocol::peer::{PageRow, PeerResponse, PeerScan, Refusal, Summarizer};
@@ -106,15 +104,11 @@ pub(super) fn rows(page: ScanPage) -> PeerResponse {
         Err(response) => return *response,
     };
 
-    let mut arena = Arena::default();
-    let mut shared = Bytes::new();
+    let mut names = RowNames::default();
     let row = |row: ScanRow| {
         let (collection, key) = row.key.names();
-        // Comparing empty slices is slow.
-        if collection.is_empty() || shared[..] != collection[..] {
-            shared = arena.alloc(collection);
-        }
-        (shared.clone(), arena.alloc(Cow::Borrowed(key)), row.object)
+        let (collection, key) = names.alloc(&collection, key);
+        (collection, key, row.object)
     };
     PeerResponse::Rows { rows: page.rows.into_iter().map(row).collect(), finished: page.finished }
 }

@@ -13,6 +13,7 @@
 //! when everything in it is synced. An object that lies in one place only keeps its canonical bytes
 //! unchanged.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,9 +21,7 @@ use bytes::Bytes;
 use shoal_protocol::arena::Arena;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Digest, Object};
-use shoal_protocol::peer::{
-    ExaminedRow, PeerScan, RowOutline, RowPresence, SUMMARY_WEIGHT_MAX, Summarizer,
-};
+use shoal_protocol::peer::{PeerScan, RowOutline, RowPresence, SUMMARY_WEIGHT_MAX, Summarizer};
 
 use super::cache::Cache;
 use super::freshness::{Committed, Freshness};
@@ -93,7 +92,7 @@ impl Store {
             keys.extend(entries.map(|(key, _)| key.clone()));
         }
         keys.sort();
-        JoinedKeys::Only(keys)
+        JoinedKeys::Only(Arc::new(keys))
     }
 
     pub(crate) fn scanned(
@@ -237,62 +236,93 @@ pub(crate) fn join_page(
     let mut page = ScanPage { may_lack_rows: read.suspect.is_some(), ..ScanPage::default() };
     let mut bytes = 0;
     let mut joined_bytes = 0;
-    let mut weight = 0;
-    let mut arena = Arena::default();
+    let mut maker = RowMaker {
+        summarizer: request.examination.as_ref().map(|examination| &*examination.summarizer),
+        lww: tables.lww,
+        cache,
+        arena: Arena::default(),
+        weight: 0,
+    };
 
     page.rows.reserve(found.len().min(request.rows_max));
     for (key, found) in found {
         if page.rows.len() >= request.rows_max
             || bytes >= request.bytes_max
             || joined_bytes >= JOINED_BYTES_MAX
-            || weight >= SUMMARY_WEIGHT_MAX
+            || maker.weight >= SUMMARY_WEIGHT_MAX
         {
             finished = false;
             break;
         }
-        match from_cache(key, &found, cache)
-            .or_else(|| visible(&found, tables.lww, cache, &mut arena))
-        {
-            Some((object, lsn)) => {
-                let mut row = ScanRow { key: key.clone(), object, lsn, examined: None };
-                if let Some(Examination { summarizer, .. }) = &request.examination {
-                    row.examined = Some(examined(&row, &found, summarizer, &mut weight));
-                }
+        match maker.row(key, &found) {
+            Some(row) => {
                 bytes += row.object_bytes();
                 page.rows.push(row);
             }
             None => page.damaged.push(key.clone()),
         }
-        joined_bytes += cache.take_used_bytes();
+        joined_bytes += maker.cache.take_used_bytes();
     }
 
-    cache.note_used(joined_bytes);
+    maker.cache.note_used(joined_bytes);
     page.finished = finished;
-    page.weight = read.weight + weight;
+    page.weight = read.weight + maker.weight;
     Some(page)
 }
 
-/// Examines a visible object, unless the reader thread has done so. Adds the work to `weight`.
-fn examined(
-    row: &ScanRow,
-    found: &KeyParts<'_>,
-    summarizer: &Summarizer,
-    weight: &mut usize,
-) -> ExaminedRow {
-    // The reader's result describes the stored row, which is the object only without newer deltas.
-    if !found.has_entries()
-        && let Some(examined) = found.row.and_then(|stored| stored.examined.as_ref())
-    {
-        return examined.clone();
+/// Makes the rows of one page.
+struct RowMaker<'a> {
+    /// `None` if the rows are not examined.
+    summarizer: Option<&'a Summarizer>,
+    lww: bool,
+    cache: &'a mut Cache,
+    arena: Arena,
+    /// The work of the query so far, in bytes.
+    weight: usize,
+}
+
+impl RowMaker<'_> {
+    /// Returns the visible row of a key; `None` if it is damaged.
+    fn row(&mut self, key: &RowKey, found: &KeyParts<'_>) -> Option<ScanRow> {
+        if let Some(row) = found.only_entry().and_then(|entry| self.examined_entry(key, entry)) {
+            return Some(row);
+        }
+
+        let (object, lsn) = from_cache(key, found, self.cache)
+            .or_else(|| visible(found, self.lww, self.cache, &mut self.arena))?;
+        // The reader's result describes the stored row, which is the object only without newer
+        // deltas.
+        let by_reader = found.row.filter(|_| !found.has_entries());
+        let examined = by_reader.and_then(|row| row.examined.clone()).or_else(|| {
+            let summarizer = self.summarizer?;
+            let digest = Digest::of_encoded(summarizer.digest_key(), &key.place(), &object);
+            Some(summarizer.examine(outline(digest, &object), &object, &mut self.weight))
+        });
+        Some(ScanRow { key: key.clone(), object, lsn, examined })
     }
 
-    let compute = || Digest::of_encoded(summarizer.digest_key(), &row.key.place(), &row.object);
-    let digest = match found.only_entry() {
-        Some(entry) => entry.digest_of(&row.object, compute),
-        None => compute(),
-    };
-    let outline = RowOutline { digest, bytes: row.object.len(), presence: RowPresence::Unknown };
-    summarizer.examine(outline, &row.object, weight)
+    /// Examines a key that lies only in `entry`, and copies its object only if the request needs
+    /// that. Returns `None` if the page is not examined, or if the entry is not simply the object.
+    fn examined_entry(&mut self, key: &RowKey, entry: &MemtableEntry) -> Option<ScanRow> {
+        let summarizer = self.summarizer?;
+        let (bytes, digest) = entry.as_plain_object(|bytes| {
+            Digest::of_encoded(summarizer.digest_key(), &key.place(), bytes)
+        })?;
+        self.cache.note_used(entry.bytes());
+
+        let outline = outline(digest, bytes);
+        let mut object = Bytes::new();
+        if summarizer.needs_object(outline.presence) {
+            object = self.arena.alloc(Cow::Borrowed(bytes));
+        }
+        let examined = Some(summarizer.examine(outline, &object, &mut self.weight));
+        Some(ScanRow { key: key.clone(), object, lsn: entry.lsn, examined })
+    }
+}
+
+/// Returns the outline of an object that no row stores yet.
+const fn outline(digest: Digest, object: &[u8]) -> RowOutline {
+    RowOutline { digest, bytes: object.len(), presence: RowPresence::Unknown }
 }
 
 /// Collects the keys in the part of the range that every source covers, in scan order. Also returns
@@ -461,6 +491,8 @@ mod tests {
                 visible(&parts, true, &mut Cache::default(), &mut Arena::default()),
                 Some((expected.encode(), Lsn(n)))
             );
+            let plain = parts.entries[0].unwrap().as_plain_object(|_| Digest(1));
+            assert_eq!(plain.is_some(), n == 1, "an entry with siblings must be pruned first");
         }
     }
 

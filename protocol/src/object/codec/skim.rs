@@ -85,22 +85,28 @@ impl<'a> Skim<'a> {
     /// Returns the content. Its values keep the input in memory.
     #[must_use]
     pub fn into_view(self) -> View {
-        self.content
-            .and_then(|content| content.into_views(self.input).pop())
-            .unwrap_or(View::Absent)
+        self.content.map_or(View::Absent, |content| content.into_view(self.input))
     }
 }
 
 impl Skimmed<'_> {
-    fn into_views(self, input: &Bytes) -> Vec<View> {
+    /// Returns the view of a place that has only one.
+    fn into_view(self, input: &Bytes) -> View {
         match self {
-            Self::Value(value) => vec![View::Register { values: vec![value.to_value(input)] }],
+            Self::Value(value) => View::Register { values: vec![value.to_value(input)] },
             Self::Map(fields) => {
                 let fields = fields
                     .into_iter()
                     .map(|(name, field)| (name.to_owned(), field.into_views(input)));
-                vec![View::Map(fields.collect())]
+                View::Map(fields.collect())
             }
+            Self::Decoded(mut views) => views.pop().unwrap_or(View::Absent),
+        }
+    }
+
+    fn into_views(self, input: &Bytes) -> Vec<View> {
+        match self {
+            Self::Value(_) | Self::Map(_) => vec![self.into_view(input)],
             Self::Decoded(views) => views,
         }
     }

@@ -11,8 +11,8 @@ use std::time::Duration;
 use shoal_client::session::{Intent, Observed, Session, Verdict};
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceKind, KeyspaceRequest,
-    KeyspaceSpec,
+    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceKind, KeyspaceLayout,
+    KeyspaceRequest, KeyspaceSpec, Scan, ScanScope,
 };
 use shoal_protocol::object::{Conflict, Element, Operation, Value};
 
@@ -59,15 +59,15 @@ pub fn table(allocations: fn() -> u64) -> String {
         }),
     ] as [(&str, &dyn Fn(&mut Bench, u64)); 4]
     {
-        let before = bench.used();
-        for n in 0..COUNT {
-            operate(&mut bench, n);
-        }
-        let _ = write!(out, "\n{name:<20}");
-        for (now, before) in bench.used().into_iter().zip(before) {
-            let _ = write!(out, "{:>15.1}", (now - before) as f64 / COUNT as f64);
-        }
+        bench.measure(name, operate, &mut out);
     }
+
+    // A collection lies in one partition.
+    bench.keyspace = create_keyspace(&mut bench.sim, "lists", KeyspaceLayout::Collection);
+    for n in 0..KEYS {
+        bench.write("key", n, Operation::Put { value: value(n) });
+    }
+    bench.measure("scan of 100 rows", &|bench, _| bench.scan(), &mut out);
     out.push('\n');
     out
 }
@@ -135,24 +135,16 @@ impl Bench {
             (0..3).all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, 3)))
         };
         assert!(sim.run_until(until, is_ready), "the cluster does not come to rest");
-        let create = ClientRequest::Keyspace(KeyspaceRequest::Create {
-            name: KeyspaceName::new("cache").expect("a name"),
-            spec: SPEC,
-            area: None,
-        });
-        let response = sim.insist(0, &create);
-        let Some(Ok(ClientResponse::Keyspace(keyspace))) = response else {
-            panic!("no keyspace: {response:?}")
-        };
-        sim.run_for(Duration::from_secs(5));
+        let keyspace = create_keyspace(&mut sim, "cache", KeyspaceLayout::Key);
         let grant = sim.grant(0, MOMENT).expect("a response").expect("a session");
         Self { sim, keyspace, session: Session::new(grant) }
     }
 
     fn place(&self, kind: &str, n: u64) -> Place {
+        let has_collections = self.keyspace.spec.layout == KeyspaceLayout::Collection;
         Place {
             keyspace: self.keyspace.id,
-            collection: "".into(),
+            collection: if has_collections { COLLECTION } else { "" }.into(),
             key: format!("{kind}-{n:08}").into(),
         }
     }
@@ -188,11 +180,31 @@ impl Bench {
         })));
     }
 
-    fn request(&mut self, request: ClientRequest) {
+    fn scan(&mut self) {
+        let scope = ScanScope::Collection(COLLECTION.into());
+        let scan = Scan::new(self.keyspace.id, scope, KEYS as u32);
+        let response = self.request(ClientRequest::Data(DataRequest::Scan(scan)));
+        assert!(matches!(response, ClientResponse::Page(page) if page.rows.len() == KEYS as usize));
+    }
+
+    fn request(&mut self, request: ClientRequest) -> ClientResponse {
         let response = self.sim.request(0, request, Duration::from_secs(1));
-        assert!(matches!(response, Some(Ok(_))), "not done: {response:?}");
+        let Some(Ok(response)) = response else { panic!("not done: {response:?}") };
         // Wait until all consequences of the request have happened.
         self.sim.run_for(MOMENT);
+        response
+    }
+
+    /// Repeats an operation, and appends a row with its average costs to `table`.
+    fn measure(&mut self, name: &str, operate: &dyn Fn(&mut Self, u64), table: &mut String) {
+        let before = self.used();
+        for n in 0..COUNT {
+            operate(self, n);
+        }
+        _ = write!(table, "\n{name:<20}");
+        for (now, before) in self.used().into_iter().zip(before) {
+            _ = write!(table, "{:>15.1}", (now - before) as f64 / COUNT as f64);
+        }
     }
 
     /// Returns the costs so far, in the order of `HEAD`.
@@ -205,8 +217,23 @@ impl Bench {
     }
 }
 
+fn create_keyspace(sim: &mut Sim, name: &str, layout: KeyspaceLayout) -> KeyspaceInfo {
+    let create = ClientRequest::Keyspace(KeyspaceRequest::Create {
+        name: KeyspaceName::new(name).expect("a name"),
+        spec: KeyspaceSpec { layout, ..SPEC },
+        area: None,
+    });
+    let response = sim.insist(0, &create);
+    let Some(Ok(ClientResponse::Keyspace(keyspace))) = response else {
+        panic!("no keyspace: {response:?}")
+    };
+    sim.run_for(Duration::from_secs(5));
+    keyspace
+}
+
 const HEAD: [&str; 5] = ["messages", "message bytes", "syncs", "disk bytes", "allocations"];
 const SPEC: KeyspaceSpec = KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
+const COLLECTION: &str = "items";
 const KEYS: u64 = 100;
 const SET_ELEMENTS: u64 = 1_000;
 /// Operations of each kind.

@@ -12,9 +12,7 @@ use bytes::Bytes;
 use shoal_protocol::client::Got;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::object::Object;
-use shoal_protocol::peer::{
-    ApplyCause, FoundRow, Mismatch, ReplicaRequest, RowFilter, RowMatch, RowSummary,
-};
+use shoal_protocol::peer::{ApplyCause, Mismatch, ReplicaRequest, RowFilter, RowMatch, RowSummary};
 use shoal_protocol::time::WallTime;
 
 use super::STEP_WEIGHT_MAX;
@@ -139,15 +137,6 @@ impl Examiner<'_, '_> {
         self.object(named_at, &got.object, wall)
     }
 
-    /// Examines a row that a replica has found in a range that is equal at a quorum.
-    pub(super) fn found(&self, position: &Position, found: FoundRow) -> Verdict {
-        match found {
-            _ if !self.selection.selects(position) => Verdict::Filtered,
-            FoundRow::Match(found) => self.locate(position, found),
-            FoundRow::Read => Verdict::Read(None),
-        }
-    }
-
     fn is_deleted(&self, content: &Content) -> bool {
         let conflict = self.selection.info.spec.conflict();
         let wall = self.cx.cluster.now.wall;
@@ -177,7 +166,7 @@ impl Examiner<'_, '_> {
 
     fn verdict(&self, named_at: &Position, checked: Result<RowMatch, Mismatch>) -> Verdict {
         match checked {
-            Ok(found) => self.locate(named_at, found),
+            Ok(found) => self.locate(named_at.clone(), found),
             Err(Mismatch::Deleted) => Verdict::Deleted,
             Err(Mismatch::Filtered) => Verdict::Filtered,
         }
@@ -186,8 +175,8 @@ impl Examiner<'_, '_> {
     /// Finds the position of a matching row in the result. An index may have named it elsewhere,
     /// under an old value or another element of an array. A row that belongs to an earlier page is
     /// filtered out.
-    fn locate(&self, named_at: &Position, mut found: RowMatch) -> Verdict {
-        let mut position = named_at.clone();
+    pub(super) fn locate(&self, named_at: Position, mut found: RowMatch) -> Verdict {
+        let mut position = named_at;
         let term = std::mem::take(&mut found.term);
         if self.by_key {
             position.entry.term = Bytes::new();

@@ -143,7 +143,7 @@ impl Comparison {
     pub(super) fn move_on(&mut self) {
         let mut next = self.ranges.pop_front();
         while let Some(ComparedRange { last, runs, .. }) = next {
-            self.decided.extend(runs.into_iter().flatten());
+            self.decided.extend(runs.unwrap_or_default());
             self.has_ended = last.is_none();
             self.after = last;
             next = self.ranges.pop_front_if(|range| range.runs.is_some());

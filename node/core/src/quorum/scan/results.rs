@@ -6,9 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use shoal_protocol::address::Place;
 use shoal_protocol::causality::ContextSealer;
 use shoal_protocol::client::{Page, Row};
 use shoal_protocol::error::RequestError;
+use shoal_protocol::index::IndexEntry;
 use shoal_protocol::peer::RowMatch;
 use shoal_protocol::query::Subtotals;
 
@@ -18,7 +20,7 @@ use crate::quorum::ClusterView;
 /// The matching rows that were found so far.
 #[derive(Debug, Default)]
 pub(super) struct Results {
-    objects: BTreeMap<Position, RowMatch>,
+    objects: SortedMatches,
     bytes: usize,
     /// The last position that the page can have, once it is full.
     end: Option<Position>,
@@ -53,7 +55,7 @@ impl Results {
             self.bytes -= bytes_of(&position, &object);
             self.has_more = true;
         }
-        self.end = self.objects.keys().next_back().cloned();
+        self.end = self.objects.last().cloned();
     }
 
     /// Notes a row that is too large. An ordered walk ends its page there, so that the page can
@@ -65,7 +67,9 @@ impl Results {
                 return;
             }
             // Reads end in any order, so later rows can be here already.
-            for (later, object) in self.objects.split_off(&position) {
+            while self.objects.last().is_some_and(|last| *last >= position)
+                && let Some((later, object)) = self.objects.pop_last()
+            {
                 self.bytes -= bytes_of(&later, &object);
             }
             self.end = Some(position.clone());
@@ -103,23 +107,19 @@ impl Results {
         let mut sealer = ContextSealer::default();
         rows.reserve(if selection.is_count { 0 } else { self.objects.len() });
         for (position, found) in
-            self.objects.into_iter().take_while(|(position, _)| is_within(position))
+            self.objects.into_ascending().take_while(|(position, _)| is_within(position))
         {
             count += 1;
             if selection.is_count {
                 totals.merge(&query.aggregates, found.totals);
                 continue;
             }
+            let IndexEntry { collection, key, .. } = position.entry;
+            let place = Place { keyspace: selection.scan.keyspace, collection, key };
             let object = found.object;
-            let seal =
-                || sealer.seal_of(cluster.context_keys, &selection.place(&position), &object).ok();
+            let seal = || sealer.seal_of(cluster.context_keys, &place, &object).ok();
             let context = (selection.scan.values && query.select.is_empty()).then(seal).flatten();
-            rows.push(Row {
-                collection: position.entry.collection,
-                key: position.entry.key,
-                object,
-                context,
-            });
+            rows.push(Row { collection: place.collection, key: place.key, object, context });
         }
         let left_out =
             self.left_out.filter(|(position, is_ordered)| !is_ordered || is_within(position));
@@ -131,6 +131,43 @@ impl Results {
             cursor: end.map(|end| end.into_cursor(selection)),
             ..Page::default()
         })
+    }
+}
+
+/// Matches by their position. Most walks find them in order, and appending costs far less than an
+/// insertion into a tree.
+#[derive(Debug, Default)]
+struct SortedMatches {
+    tree: BTreeMap<Position, RowMatch>,
+    /// In ascending order, and all beyond those of `tree`.
+    appended: Vec<(Position, RowMatch)>,
+}
+
+impl SortedMatches {
+    fn insert(&mut self, position: Position, found: RowMatch) {
+        if self.last().is_none_or(|last| *last < position) {
+            self.appended.push((position, found));
+        } else {
+            self.tree.extend(self.appended.drain(..));
+            self.tree.insert(position, found);
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.tree.len() + self.appended.len()
+    }
+
+    fn last(&self) -> Option<&Position> {
+        let appended = self.appended.last().map(|(position, _)| position);
+        appended.or_else(|| self.tree.keys().next_back())
+    }
+
+    fn pop_last(&mut self) -> Option<(Position, RowMatch)> {
+        self.appended.pop().or_else(|| self.tree.pop_last())
+    }
+
+    fn into_ascending(self) -> impl Iterator<Item = (Position, RowMatch)> {
+        self.tree.into_iter().chain(self.appended)
     }
 }
 

@@ -156,6 +156,14 @@ fn a_filter_decompresses_each_row_once_and_only_at_the_replica_that_finds_the_ma
 }
 
 #[test]
+fn a_replica_that_sends_only_digests_copies_no_unflushed_object() {
+    let mut rig = IndexedStore::with_documents();
+    rig.begin(&request(Detail::Ranges, 0));
+    let rows = rig.finish().rows;
+    assert!(rows.len() > LASTING_COUNT && rows.iter().all(|row| row.object.is_empty()));
+}
+
+#[test]
 fn rows_have_the_same_summaries_before_and_after_their_flush() {
     let mut unflushed = IndexedStore::with_documents();
     let mut flushed = IndexedStore::with_flushed_documents();
