@@ -491,6 +491,8 @@ mod tests {
                 visible(&parts, true, &mut Cache::default(), &mut Arena::default()),
                 Some((expected.encode(), Lsn(n)))
             );
+            let plain = parts.entries[0].unwrap().as_plain_object(|_| Digest(1));
+            assert_eq!(plain.is_some(), n == 1, "an entry with siblings must be pruned first");
         }
     }
 
