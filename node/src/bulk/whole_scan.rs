@@ -110,12 +110,13 @@ impl WholeScan {
     /// Moves the cursor of a page to the next collection, if the rest of its own is newer than the
     /// scan.
     async fn end_collection(&mut self, page: &mut Page<EncodedRow>) -> Result<(), Error> {
-        // A cursor cannot name the successor of the longest name.
+        // A cursor cannot name the successor of the longest name. Under layout `key` the name is
+        // empty, and there is no other collection.
         let bound = page
             .cursor
             .as_ref()
             .and_then(bound_of)
-            .filter(|(name, _)| name.len() < COLLECTION_BYTES_MAX);
+            .filter(|(name, _)| (1..COLLECTION_BYTES_MAX).contains(&name.len()));
         let Some((collection, key)) = bound else { return Ok(()) };
         let next_collection =
             Cursor(client::Scan::cursor_before(&[&collection[..], &[0]].concat().into()));

@@ -26,6 +26,8 @@ use crate::terminal::output::note;
 use crate::terminal::progress;
 
 pub(super) struct Chain {
+    /// The id of the cluster that was saved.
+    pub(super) cluster: String,
     pub(super) began_at: WallTime,
     pub(super) ended_at: WallTime,
     pub(super) policy: Option<String>,
@@ -99,6 +101,7 @@ impl Chain {
             manifest.keyspaces.iter().map(|saved| KeyspaceContent::new(saved, collection));
         let mut chain = Self {
             keyspaces: contents.collect::<Result<_, _>>()?,
+            cluster: manifest.cluster.clone(),
             began_at: WallTime(manifest.began_at),
             ended_at: WallTime(manifest.ended_at),
             policy: manifest.policy.take(),

@@ -80,7 +80,12 @@ struct ContinuousBackup {
     unmerged_count: usize,
 }
 
-pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn run(
+    mut args: Args,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    args.backup.restart_within = RESTART_WITHIN;
     let client = connect.open().await?;
     let location = &args.backup.location;
     let repository =
@@ -255,5 +260,8 @@ fn report(backup: &BackupSummary, out: &mut Output) -> Result<(), Failure> {
     out.flush()
 }
 
+/// How long a backup waits for a node. With a backup each minute, every restart meets one, and
+/// saving partitions whole would stop the minutes for far longer. Guess: the time of a reboot.
+const RESTART_WITHIN: Duration = Duration::from_secs(10 * 60);
 /// The command needs another token, which only a new process reads.
 const FATAL_CODES: [&str; 2] = ["unauthenticated", "forbidden"];

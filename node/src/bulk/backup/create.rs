@@ -60,6 +60,9 @@ pub(crate) struct Args {
     /// Never pause transactions. The backup can then have a part of one.
     #[arg(long)]
     allow_partial_transactions: bool,
+    /// How long a backup waits for a node, before it saves its partitions whole.
+    #[arg(skip = super::partition::RESTART_WITHIN)]
+    pub(super) restart_within: Duration,
 }
 
 /// A backup that is being made.
@@ -264,6 +267,7 @@ impl<'a> RunningBackup<'a> {
                 limits: ReadLimits::new(args.jobs.into()),
                 writer: Arc::clone(writer),
                 awaited_nodes: Arc::clone(awaited_nodes),
+                restart_within: args.restart_within,
                 bar: progress::bytes(Some(0)).with_message(format!("of {}", info.name)),
             });
             let saved = save_partitions(&backup, partitions, jobs).await;

@@ -172,7 +172,10 @@ impl Manifest {
     pub(super) fn resume(&mut self, unfinished: &Self) {
         for saved in &mut self.keyspaces {
             if let Some(earlier) = unfinished.keyspace(&saved.id) {
-                *saved = SavedKeyspace { settings: saved.settings.clone(), ..earlier.clone() };
+                // An undrop may have given the keyspace another name meanwhile.
+                let name = saved.name.clone();
+                *saved =
+                    SavedKeyspace { name, settings: saved.settings.clone(), ..earlier.clone() };
             }
         }
     }

@@ -41,6 +41,8 @@ pub(super) struct KeyspaceBackup {
     pub(super) limits: ReadLimits,
     pub(super) writer: Arc<Mutex<BackupWriter>>,
     pub(super) awaited_nodes: AwaitedNodes,
+    /// How long to wait for each of them.
+    pub(super) restart_within: Duration,
     pub(super) bar: ProgressBar,
 }
 
@@ -224,7 +226,7 @@ impl PartitionBackup<'_> {
     /// awaited for long enough.
     async fn await_replicas(&self, followed: &BackupPosition) -> Result<BackupPosition, Error> {
         let begin_waiting = |node: &NodeId| {
-            let seconds = RESTART_WITHIN.as_secs();
+            let seconds = self.shared.restart_within.as_secs();
             self.shared.bar.suspend(|| {
                 note(format_args!("note: waiting up to {seconds} s for a replica on node {node}"))
             });
@@ -238,7 +240,7 @@ impl PartitionBackup<'_> {
                 .entry(node)
                 .or_insert_with_key(begin_waiting)
                 .elapsed()
-                < RESTART_WITHIN
+                < self.shared.restart_within
         };
         let info = self.shared.keyspace.info();
         let listed_count =
@@ -399,6 +401,6 @@ const PINNED_FAILURES_MAX: u32 = 6;
 /// How long one backup waits for a followed node. Guess: the time of a restart. With less, a
 /// restart makes the backup save partitions whole; with more, a node that is down delays it for
 /// longer.
-const RESTART_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const RESTART_WITHIN: Duration = Duration::from_secs(30);
 /// Each pause is this much longer than the one before.
 const PAUSE_STEP: Duration = Duration::from_millis(200);

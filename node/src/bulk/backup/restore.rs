@@ -12,7 +12,7 @@ mod newer_keys;
 mod placement;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use serde_json::json;
@@ -31,14 +31,14 @@ use super::{
     BackupChoice, check_nothing_left_out, hint_at_intact, indexes, policy, quotas, scratch_dir,
     time_text,
 };
-use crate::bulk::durable::{remove_progress, write_durably};
+use crate::bulk::durable::{lock_directory, remove_progress, write_durably};
 use crate::bulk::import::{BATCH_BYTES, Batches, ImportOptions, Importer, LineBatch, LineCounts};
 use crate::bulk::jobs;
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
 use crate::connection::session_file::state_dir;
 use crate::terminal::failure::{CONFIG, Failure, IMPORT, INCOMPLETE, NOT_EMPTY};
-use crate::terminal::output::{Output, note, plural, plural_as};
+use crate::terminal::output::{Output, confirms, note, plural, plural_as};
 use crate::terminal::progress;
 
 /// Take a cluster, a keyspace or a collection back to a backup.
@@ -82,6 +82,9 @@ pub(crate) struct Args {
     /// Check everything and print what would be done, without writing.
     #[arg(long)]
     dry_run: bool,
+    /// Do not ask before a restore in place from the backup of another cluster.
+    #[arg(long, short, requires = "in_place")]
+    yes: bool,
 }
 
 /// The state of the keyspace to restore into.
@@ -244,6 +247,8 @@ impl Restore<'_> {
                 .and_then(|()| check_nothing_left_out(&chain.left_out()));
         }
 
+        self.confirm_other_cluster(&targets).await?;
+
         let mut all = LineCounts::default();
         for target in &targets {
             let (counts, removed) = self.restore(target).await?;
@@ -270,6 +275,21 @@ impl Restore<'_> {
                 format!("{failed} of {} could not be restored", plural(lines, "record")),
             ))
         }
+    }
+
+    /// Asks before the backup of one cluster replaces the data of another. With the repository of a
+    /// test cluster and the URL of production, nearly all keys would be removed.
+    async fn confirm_other_cluster(&self, targets: &[RestoreTarget<'_>]) -> Result<(), Failure> {
+        let replaces_data = targets.iter().any(|target| target.state == TargetState::InUse);
+        if !self.args.in_place || self.args.yes || !replaces_data {
+            return Ok(());
+        }
+        let is_own = self.client.status().await?.cluster.to_string() == self.chain.cluster;
+        if is_own || confirms("The backup is of another cluster. Replace the data of this one?")? {
+            return Ok(());
+        }
+        Err(Failure::usage("the backup is of another cluster; nothing was changed")
+            .hint("--yes replaces the data of this cluster with it"))
     }
 
     /// Tells the operator what the restore can break, and what it does not undo.
@@ -382,6 +402,15 @@ impl Restore<'_> {
             return Ok(TargetState::Begun);
         }
 
+        // An earlier run was about to create the keyspace. If it has keys, someone else has made it.
+        let marker = self.creation_marker(into);
+        if marker.exists() {
+            let keyspace = self.client.keyspace(into.as_str()).await?;
+            if keyspace.scan().limit(1).count().await?.rows > 0 {
+                std::fs::remove_file(&marker).map_err(|error| Failure::file(&marker, &error))?;
+            }
+        }
+
         if self.overwrites(into) {
             if info.spec.ttl_s().is_some() && info.spec.ttl_max_s().is_none() {
                 let failure = format!(
@@ -489,6 +518,7 @@ impl Restore<'_> {
         // Removals come first, because they make room under a quota.
         let mut removed = RemovedKeys::default();
         if overwrites && self.args.in_place {
+            self.forget_other_restores(keyspace.info())?;
             removed = self.remove_newer_keys(saved, &keyspace, progress_dir.clone()).await?;
         }
 
@@ -514,6 +544,25 @@ impl Restore<'_> {
             self.client.set_keyspace(into.as_str(), change).await?;
         }
         Ok((counts, removed))
+    }
+
+    /// Removes the progress of other interrupted restores into a keyspace. If one of them continued
+    /// after this one, it would take the counters that it has set for unchanged.
+    fn forget_other_restores(&self, into: &KeyspaceInfo) -> Result<(), Failure> {
+        let Some(all) = self.progress_dir.parent() else { return Ok(()) };
+        let children = |directory: &Path| {
+            let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+            entries.map(|entry| entry.path())
+        };
+        for other in children(all).filter(|other| *other != self.progress_dir) {
+            for batches in children(&other.join(into.id.to_string())) {
+                // A restore that is running, as for another collection, has the lock.
+                if let Some(_lock) = lock_directory(&batches)? {
+                    remove_progress(&batches)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn remove_newer_keys(

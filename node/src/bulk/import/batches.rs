@@ -66,9 +66,16 @@ impl Importer {
 impl Batches {
     /// Starts or continues the batches whose progress is in `directory`, an absolute path.
     pub(crate) fn open(importer: Importer, directory: PathBuf, jobs: u8) -> Result<Self, Failure> {
+        let mut finished = FinishedBatches::open(directory)?;
+        // Keys may have changed since an interrupted restore in place has passed them. So it
+        // compares all of them again.
+        if importer.options.is_exact {
+            finished.count = 0;
+            finished.lines = LineCounts::default();
+        }
         Ok(Self {
             importer,
-            finished: FinishedBatches::open(directory)?,
+            finished,
             jobs: Jobs::new(),
             jobs_max: jobs.into(),
             next_number: 0,
@@ -156,6 +163,9 @@ async fn import_batch(
     let lines = numbers.len() as u64;
     let mut import = importer.open(ledger)?;
     import.numbers = numbers;
+    if importer.options.is_exact {
+        forget_earlier_run(&mut import, &text).await?;
+    }
     let Some(session) = session else {
         return Ok((import.run(&text[..]).await?, None));
     };
@@ -173,4 +183,15 @@ async fn import_batch(
     }
     let counts = LineCounts { lines, imported: counts.imported + loaded_count, ..counts };
     Ok((counts, loaded.ended_session))
+}
+
+/// Makes a batch of a restore in place begin anew, whatever an interrupted run has done of it.
+async fn forget_earlier_run(import: &mut Import<'_>, text: &[u8]) -> Result<(), Failure> {
+    // An addition with an unknown outcome may still arrive. So it is completed first.
+    let has_unknown_outcome = import.applier.ledger().has_bound();
+    if has_unknown_outcome {
+        import.run(text).await?;
+    }
+    import.applier.ledger().finish()?;
+    import.applier.ledger().clear()
 }

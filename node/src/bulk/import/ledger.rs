@@ -169,6 +169,11 @@ impl Ledger {
         self.counted.range(first..).next().is_some_and(|(id, _)| id.line == line)
     }
 
+    /// Returns whether some operation may have been sent, but is not acknowledged.
+    pub(super) fn has_bound(&self) -> bool {
+        self.counted.values().any(|counted| matches!(counted, Counted::Bound(_)))
+    }
+
     /// Returns the state of an operation.
     pub(super) fn counted(&self, id: &CountId) -> Option<&Counted> {
         if self.is_all_counted && !id.sets { Some(&Counted::Done) } else { self.counted.get(id) }

@@ -20,6 +20,7 @@ use crate::bulk::import::concerns_only_line;
 use crate::bulk::whole_scan::name_of;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::note;
+use crate::terminal::progress;
 
 /// The comparison of a keyspace, or of one collection, with its backup.
 pub(super) struct NewerKeys<'a> {
@@ -54,6 +55,8 @@ impl NewerKeys<'_> {
         let mut saved = SavedNames { records: Some(records), batch: VecDeque::new() };
         let left_out: BTreeSet<&String> = self.saved.left_out.iter().collect();
         let mut removed = RemovedKeys::default();
+        let bar = progress::message();
+        let mut compared_count = 0;
 
         loop {
             let page = with_retries(async || scan.encoded_page().await).await?;
@@ -65,6 +68,8 @@ impl NewerKeys<'_> {
             }
             names.extend(page.left_out);
             names.sort();
+            compared_count += names.len();
+            bar.set_message(format!("looking for newer keys: {compared_count} compared"));
 
             let mut newer = Vec::new();
             for name in names {
@@ -77,7 +82,10 @@ impl NewerKeys<'_> {
                 self.delete(keys, &mut removed).await?;
             }
 
-            let Some(cursor) = page.cursor else { return Ok(removed) };
+            let Some(cursor) = page.cursor else {
+                bar.finish_and_clear();
+                return Ok(removed);
+            };
             scan = scan.cursor(cursor);
         }
     }

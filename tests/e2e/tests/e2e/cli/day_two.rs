@@ -81,7 +81,8 @@ async fn a_client_that_has_missed_the_drop_follows_its_name_and_not_the_renamed_
     let servers = start(1);
     let ok = |line: &str| run(&servers, line).ok();
     let token = ok("token create service --grant write:app");
-    let client = Client::builder().access_token(token.trim()).connect(servers.url(0)).await.unwrap();
+    let client =
+        Client::builder().access_token(token.trim()).connect(servers.url(0)).await.unwrap();
     let notes = client.documents::<Value>("app/notes").await.unwrap();
 
     ok("keyspace drop app --yes");

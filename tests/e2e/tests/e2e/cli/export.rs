@@ -116,3 +116,17 @@ fn an_export_of_a_large_query_needs_no_index_and_continues_only_with_the_same_op
         }
     });
 }
+
+#[test]
+fn a_long_export_of_a_keyspace_without_collections_reaches_its_end() {
+    if !shoal_testkit::tier::is_release() {
+        return;
+    }
+    // After some pages, a scan looks for the end of its collection.
+    let rows_count = 70_000;
+    let dev = Dev::start_one();
+    let rows: String = (0..rows_count).map(|id| format!("k{id},1\n")).collect();
+    dev.place.write("rows.csv", &format!("id,n\n{rows}"));
+    run(&dev, "import big rows.csv --key id --create --conflict lww --layout key").ok();
+    assert_eq!(run(&dev, "export big --prefix k").ok().lines().count(), rows_count);
+}

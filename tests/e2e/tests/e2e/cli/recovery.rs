@@ -162,6 +162,8 @@ fn a_killed_restore_in_place_continues_and_sets_each_counter_once() {
         Stepped::start(dev.place.command(&restore).stderr(Stdio::null()), dev.address(0));
     first.run_until(|| json_of(&dev, "get app/n/0")["value"] == 7);
     first.kill();
+    // The run that continues must not rely on what the first one has done.
+    run(&dev, "counter add app/n/0 100").ok();
     let pruned = run(&dev, "backup prune backup --keep-full 1");
     assert!(pruned.err.contains("waits for a restore"), "{pruned:?}");
 
@@ -170,6 +172,22 @@ fn a_killed_restore_in_place_continues_and_sets_each_counter_once() {
     again.ok();
     assert_eq!(records(&dev, "app", "n"), saved);
     assert!(!run(&dev, "backup prune backup --keep-full 1").err.contains("waits"));
+}
+
+#[test]
+fn a_restore_in_place_from_another_cluster_needs_consent() {
+    let staging = Dev::start_one();
+    run(&staging, "backup init backup").ok();
+    run(&staging, "backup create backup --keyspace app").ok();
+    let repository = staging.place.path("backup");
+
+    let production = Dev::start_one();
+    run(&production, "put app/orders/1 1").ok();
+    let restore = format!("restore {} --backup 1 --in-place", repository.display());
+    run(&production, &restore).fails("usage", 2);
+    assert_eq!(run(&production, "count app").ok(), "1\n");
+    run(&production, &format!("{restore} --yes")).ok();
+    assert_eq!(run(&production, "count app").ok(), "0\n");
 }
 
 /// A `shoal backup run`, and the backups that it reports.
