@@ -192,6 +192,5 @@ async fn forget_earlier_run(import: &mut Import<'_>, text: &[u8]) -> Result<(), 
     if has_unknown_outcome {
         import.run(text).await?;
     }
-    import.applier.ledger().finish()?;
-    import.applier.ledger().clear()
+    import.finish()
 }
