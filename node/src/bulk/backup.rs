@@ -235,7 +235,7 @@ async fn export(
 fn parse_time(text: &str) -> Result<WallTime, &'static str> {
     let time = OffsetDateTime::parse(text, &Rfc3339)
         .or_else(|_| OffsetDateTime::parse(text, &Iso8601::DEFAULT))
-        .map_err(|_| "expected a date, a time and a zone, such as 2026-12-31T09:41:00Z")?;
+        .map_err(|_| "expected a date, a time and a zone, such as 2026-12-31T09:41:00Z, where Z is the zone UTC")?;
     let ms = time.unix_timestamp_nanos() / 1_000_000;
     u64::try_from(ms).map(WallTime).map_err(|_| "the time is before 1970")
 }

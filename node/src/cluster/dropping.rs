@@ -153,6 +153,14 @@ async fn free(
 pub(super) async fn undrop(args: UndropArgs, client: &Client) -> Result<KeyspaceInfo, Failure> {
     let new_name = args.new_name.as_ref().map(KeyspaceName::as_str);
     let result = client.undrop_keyspace(args.name.as_str(), args.id, new_name).await;
+    let is_unknown = result.as_ref().is_err_and(|error| error.code() == "unknown_keyspace");
+    if is_unknown && client.show_keyspace(args.name.as_str()).await.is_ok() {
+        let name = &args.name;
+        return Err(Failure::usage(format!(
+            "keyspace {name} is in use, and no dropped one has that name"
+        )));
+    }
+
     let info = result.map_err(|error| match Failure::from(error) {
         failure if failure.code() == "keyspace_exists" => {
             failure.hint("`--as NAME` brings the dropped one back under another name")

@@ -26,11 +26,15 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let is_change = args.reset || args.filter.is_some();
     let change = is_change.then(|| LogChange { filter: args.filter, node: args.node.clone() });
-    let mut views = connect.open().await?.log_filters(change).await?;
-    views.sort_by(|one, other| one.name.cmp(&other.name));
-    if let Some(name) = args.node.filter(|name| views.iter().all(|view| view.name != *name)) {
+    let client = connect.open().await?;
+    if let Some(name) = &args.node
+        && client.log_filters(None).await?.iter().all(|view| view.name != *name)
+    {
         return Err(Failure::usage(format!("no node is called `{name}`; nothing was changed")));
     }
+
+    let mut views = client.log_filters(change).await?;
+    views.sort_by(|one, other| one.name.cmp(&other.name));
 
     for view in views.iter().filter(|view| is_change && !view.has_responded) {
         note(format_args!("warning: {} has not responded, and may keep its filter", view.name));

@@ -170,7 +170,7 @@ impl From<shoal_client::Error> for Failure {
                 "`shoal status` shows which nodes are down or have lost data; unless the keyspace is consistent, \
                  `--w 1` (writes) or `--r 1` (reads) needs only one replica, with weaker guarantees",
             ),
-            "unknown_keyspace" => failure.hint("`shoal keyspace list` shows all keyspaces"),
+            "unknown_keyspace" => failure.hint("`shoal keyspace list` shows all keyspaces; with --dropped, those that `undrop` can bring back"),
             "wrong_type" if matches!(error, shoal_client::Error::File(_)) => failure.hint("`shoal file list` shows the ids"),
 "wrong_type" => failure.hint("`shoal del` removes what is there, of any type"),
             _ => failure,

@@ -72,7 +72,7 @@ impl RequestCosts {
             current: Shapes::new(),
             previous: Shapes::new(),
             period_began: now,
-            lines: LeakyBuckets::new(LINE_INTERVAL * (LINES_BURST - 1)),
+            lines: LeakyBuckets::new(LINE_INTERVAL * LINES_BURST),
             omitted_count: 0,
         }
     }

@@ -82,7 +82,10 @@ impl Chain {
         if let Some(name) =
             names.iter().find(|name| !manifest.keyspaces.iter().any(|saved| saved.name == **name))
         {
-            return Err(Failure::new(BACKUP, format!("backup {id} does not contain `{name}`")));
+            let failure = Failure::new(BACKUP, format!("backup {id} does not contain `{name}`"));
+            return Err(failure.hint(
+                "if it was dropped, try `shoal keyspace undrop`, or an earlier backup with --at",
+            ));
         }
         if manifest.allows_partial_transactions {
             note(format_args!("warning: backup {id} was made with --allow-partial-transactions"));

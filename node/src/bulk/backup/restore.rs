@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use serde_json::json;
 use shoal_client::{Client, Keyspace, KeyspaceChange, KeyspaceInfo};
-use shoal_protocol::address::{COLLECTION_BYTES_MAX, KeyspaceName, decode_part};
+use shoal_protocol::address::{COLLECTION_BYTES_MAX, KeyspaceName, decode_part, encode_part};
 use shoal_protocol::client::BulkAction;
 use shoal_protocol::policy::ACCESS_KEYSPACE;
 
@@ -37,7 +37,7 @@ use crate::bulk::jobs;
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
 use crate::connection::session_file::state_dir;
-use crate::terminal::failure::{CONFIG, Failure, IMPORT, INCOMPLETE, NOT_EMPTY};
+use crate::terminal::failure::{BACKUP, CONFIG, Failure, IMPORT, INCOMPLETE, NOT_EMPTY};
 use crate::terminal::output::{Output, confirms, note, plural, plural_as};
 use crate::terminal::progress;
 
@@ -56,7 +56,7 @@ pub(crate) struct Args {
     /// Restore only this keyspace; can be given several times.
     #[arg(long = "keyspace", value_name = "NAME", value_parser = name)]
     keyspaces: Vec<KeyspaceName>,
-    /// Restore only this collection of the chosen keyspace, named as in an address.
+    /// Restore only this collection of the chosen keyspace, such as `orders`.
     #[arg(long, value_name = "NAME", value_parser = collection_name)]
     collection: Option<Bytes>,
     /// Make the existing data equal to the backup: also remove the keys, fields and set elements
@@ -237,6 +237,9 @@ impl Restore<'_> {
                 state: self.check_target(saved, into).await?,
             });
         }
+        for target in &targets {
+            self.check_collection(target).await?;
+        }
         self.warn(&targets).await?;
         if args.dry_run {
             let mut changes = Vec::new();
@@ -275,6 +278,31 @@ impl Restore<'_> {
                 format!("{failed} of {} could not be restored", plural(lines, "record")),
             ))
         }
+    }
+
+    /// Fails if the chosen collection gives the restore nothing to do. Its name is then probably
+    /// wrong, or the backup is from after the mistake.
+    async fn check_collection(&self, target: &RestoreTarget<'_>) -> Result<(), Failure> {
+        let RestoreTarget { saved, into, state } = *target;
+        let Some(collection) = &saved.collection else { return Ok(()) };
+        let scratch = tempfile::tempdir_in(scratch_dir()?)?;
+        let mut records =
+            MergedRecords::start(&self.repository, saved, scratch.path().to_owned()).await?;
+        if records.next().await?.is_some() || state == TargetState::Begun {
+            return Ok(());
+        }
+
+        // A restore in place also removes a collection that is newer than the backup.
+        if self.args.in_place && state == TargetState::InUse {
+            let keyspace = self.client.keyspace(into.as_str()).await?;
+            if keyspace.collection(collection.clone())?.scan().limit(1).count().await?.rows > 0 {
+                return Ok(());
+            }
+        }
+        let failure =
+            format!("backup {} has no key in `{}`", self.id, scope_of(saved, &saved.name));
+        Err(Failure::new(BACKUP, failure)
+            .hint("check the name of the collection, or choose an earlier backup with --at"))
     }
 
     /// Asks before the backup of one cluster replaces the data of another. With the repository of a
@@ -353,14 +381,15 @@ impl Restore<'_> {
         }
 
         let records = plural(imported, "record");
+        let source = scope_of(saved, &saved.name);
         if self.args.in_place {
             let removed = plural(removed_count, "newer key");
             let unchanged = plural_as(skipped, "record was", "records were");
             note(format_args!(
-                "restored {records} of {into} and removed {removed}; {unchanged} unchanged"
+                "restored {records} of {source} and removed {removed}; {unchanged} unchanged"
             ));
         } else {
-            note(format_args!("restored {records} of {} into {into}", saved.name));
+            note(format_args!("restored {records} of {source} into {into}"));
         }
         if let Some(count @ 1..) = superseded {
             let records = plural(count, "superseded record");
@@ -442,7 +471,7 @@ impl Restore<'_> {
         }
 
         // An existing keyspace must be empty, and have matching settings.
-        let elsewhere = "`--keyspace NAME --into OTHER` restores it under another name; `--in-place` makes the existing data equal to the backup";
+        let elsewhere = "`--keyspace NAME --into OTHER` restores it under another name; `--into NAME --as-new` writes over the existing data, and `--in-place` also removes newer keys";
         let count = self.client.keyspace(into.as_str()).await?.scan().limit(1).count().await?;
         if count.rows > 0 {
             return Err(Failure::new(NOT_EMPTY, format!("`{into}` is not empty")).hint(elsewhere));
@@ -626,6 +655,14 @@ impl Restore<'_> {
     }
 }
 
+/// Returns the address of what is restored: a keyspace, or one collection of it.
+fn scope_of(saved: &KeyspaceContent, keyspace: &KeyspaceName) -> String {
+    match &saved.collection {
+        Some(collection) => format!("{keyspace}/{}", encode_part(collection)),
+        None => keyspace.to_string(),
+    }
+}
+
 fn count_lines(batch: &[u8]) -> usize {
     batch.split_inclusive(|byte| *byte == b'\n').count()
 }
@@ -666,7 +703,7 @@ fn print(
             changes.newer.map(|count| format!("{} would be removed", plural(count, "newer key"))),
         );
         let records = changes.records.to_string();
-        rows.push(vec![saved.name.to_string(), records, into.to_string(), state.join(", ")]);
+        rows.push(vec![scope_of(saved, &saved.name), records, into.to_string(), state.join(", ")]);
     }
     out.table(&rows)?;
     note("dry run: nothing was written");

@@ -229,7 +229,8 @@ async fn each_backup_of_a_chain_yields_the_newest_records_in_key_order_also_afte
 
 #[tokio::test]
 async fn a_merge_disturbs_neither_a_restore_nor_a_backup_that_has_begun() {
-    let rig = Rig::new().await;
+    let mut rig = Rig::new().await;
+    rig.day = 2;
     for key in 1..=4 {
         rig.back_up(key).await;
     }

@@ -72,7 +72,7 @@ impl RequestSubject {
                 let operation = if find.count { "count" } else { "find" };
                 Self::of_scan(operation, &find.scan, find.query.clone())
             }
-            DataRequest::Backup(_) => Self::of_scan("backup", request.scan()?, Query::default()),
+            DataRequest::Backup(_) => Self::of_scan(BACKUP, request.scan()?, Query::default()),
             DataRequest::Watch(_)
             | DataRequest::Load(_)
             | DataRequest::GetPart(..)
@@ -107,8 +107,10 @@ impl MeasuredRequest<'_> {
     /// counting them would cost more than it tells. Nor does a request that was simply refused.
     #[must_use]
     pub fn counts(&self) -> bool {
-        self.is_slow()
-            || (self.subject.query.is_some() && (self.result.is_ok() || self.needs_index()))
+        // A backup asks hundreds of partitions at once. The sum of these times would hide all
+        // queries, even for an empty keyspace.
+        let is_query = self.subject.query.is_some() && self.subject.operation != BACKUP;
+        self.is_slow() || (is_query && (self.result.is_ok() || self.needs_index()))
     }
 
     pub(super) fn is_costly(&self) -> bool {
@@ -189,6 +191,7 @@ impl MeasuredRequest<'_> {
     }
 }
 
+const BACKUP: &str = "backup";
 /// A page is wasteful if it examines at least so many rows, and so many times as many as it returns.
 /// Guess: with lower numbers, queries of small collections would fill the log.
 const WASTEFUL_ROWS_MIN: u32 = 500;

@@ -74,6 +74,8 @@ fn a_restore_in_place_makes_a_collection_equal_to_the_backup_and_touches_nothing
 
     assert_eq!(run(&dev, "restore backup --in-place").code, Some(2));
     run(&dev, "restore backup --in-place --at 2000-01-01T00:00Z").fails("backup", 1);
+    run(&dev, "restore backup --in-place --backup 1 --keyspace docs --collection typo")
+        .fails("backup", 1);
     for (keyspace, saved, differing) in [("docs", &saved[0], 6), ("core", &saved[1], 2)] {
         let restore = format!("restore backup --backup 1 --keyspace {keyspace} --collection c");
         let plan = run(&dev, &format!("{restore} --in-place --dry-run"));
