@@ -126,7 +126,7 @@ impl Client {
     }
 
     /// Brings back the keyspace that was dropped last under this name, or the one with this id,
-    /// with its indexes and quotas. With `new_name`, it gets that name, and the grants of that name.
+    /// with its indexes and quotas. With `new_name`, it gets that name and its grants.
     ///
     /// # Errors
     /// `unknown_keyspace`: there is none, or it was purged. `keyspace_exists`: its name is in use.

@@ -204,7 +204,7 @@ impl Rig {
     }
 }
 
-pub(crate) fn spec() -> KeyspaceSpec {
+pub(super) fn spec() -> KeyspaceSpec {
     KeyspaceSpec {
         class: CLASS,
         ..KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings))

@@ -66,7 +66,7 @@ impl Proposing {
     pub(crate) fn new(cluster: ClusterView<'_>, proposal: Proposal) -> Result<Self, RequestError> {
         let id = proposal.place.keyspace;
         let info = cluster.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })?;
-        // Transactions are still settled in a hidden keyspace, so that it can be brought back whole.
+        // Transactions are still settled in a hidden keyspace, so that an undrop finds them whole.
         if !validate::is_settling_step(&proposal) {
             validate::keyspace(cluster, id)?;
         }

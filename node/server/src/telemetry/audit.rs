@@ -2,8 +2,8 @@
 //!
 //! Shape: each change of keyspaces, layout or credentials gets a line with its outcome, and so does
 //! each request that was refused for lack of rights. Clients announce their clears and restores. A
-//! principal's refusals, failed changes and announcements beyond `LINES_PER_S` are only counted, and
-//! its next such line contains their number. So an attacker cannot fill the disk.
+//! principal's refusals, failed changes and announcements beyond `LINES_PER_S` are only counted,
+//! and its next such line contains their number. So an attacker cannot fill the disk.
 //! Invariant: the lines contain neither tokens nor data.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -431,7 +431,7 @@ impl Restore<'_> {
             return Ok(TargetState::Begun);
         }
 
-        // An earlier run was about to create the keyspace. If it has keys, someone else has made it.
+        // An earlier run was about to create the keyspace. If that has keys, it is not its own.
         let marker = self.creation_marker(into);
         if marker.exists() {
             let keyspace = self.client.keyspace(into.as_str()).await?;

@@ -6,8 +6,8 @@
 //!
 //! A timer must not purge. Suppose that n3 is cut off after the drop, and the others bring the
 //! keyspace back. n3 would purge it a day later, and destroy it everywhere when the split ends. So
-//! only the node that moves the horizon of tombstone GC purges, because it has just heard from every
-//! member. An undrop in turn succeeds only if a majority has stored it before any of them has
+//! only the node that moves the horizon of tombstone GC purges, because it has just heard from
+//! every member. An undrop in turn succeeds only if a majority has stored it before any of them has
 //! settled the day that allows the purge.
 //!
 //! Source: docs/design/layouts.md#dropping-a-keyspace.

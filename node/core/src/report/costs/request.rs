@@ -192,8 +192,8 @@ impl MeasuredRequest<'_> {
 }
 
 const BACKUP: &str = "backup";
-/// A page is wasteful if it examines at least so many rows, and so many times as many as it returns.
-/// Guess: with lower numbers, queries of small collections would fill the log.
+/// A page is wasteful if it examines at least so many rows, and so many times as many as it
+/// returns. Guess: with lower numbers, queries of small collections would fill the log.
 const WASTEFUL_ROWS_MIN: u32 = 500;
 const WASTEFUL_RATIO: u32 = 10;
 /// Most bytes of a query's shape: about twenty conditions.

@@ -662,10 +662,12 @@ def main():
         "regions",
         "repair",
         "tenants",
+        "top",
         "totals",
         "openapi.json",
     ]:
         expect(shoal.call("GET", f"/v1/{path}")[0], 200)
+    expect(shoal.call("POST", "/v1/keyspaces/app/clears", {"collection": "people"})[0], 200)
     expect(description.silent, set())
     for method, path, names in description.parameters():
         _, problem, _ = Shoal(urls[1]).call(method, f"{path}?nonsense=1", {})

@@ -60,7 +60,8 @@ fn a_first_import_stores_and_reports_what_an_ordinary_one_does() {
         dev.run(&[&["import", "again", &file, "--key", key][..], &settings].concat())
     };
     assert_ne!(import("ID").code, Some(0));
-    assert_eq!(import("id").ok(), "imported 1 record into again\n");
+    import("id").ok();
+    assert_eq!(dev.run(&["count", "again"]).ok(), "1\n");
 
     assert_eq!(dev.run(&["import", "new", "records.ndjson", "--create"]).code, Some(2));
     assert_eq!(dev.run(&["import", "lww", "records.ndjson", "--layout", "key"]).code, Some(2));
