@@ -59,7 +59,9 @@ fn filter(text: &str) -> Result<String, String> {
 
     // The library takes any other word for the name of a module, so a typo would end all logging.
     match text.split(',').find(|part| !part.contains('=') && part.parse::<LevelFilter>().is_err()) {
-        Some(word) => Err(format!("`{word}` is not a level; use error, warn, info, debug or trace")),
+        Some(word) => {
+            Err(format!("`{word}` is not a level; use error, warn, info, debug or trace"))
+        }
         None => Ok(text.to_owned()),
     }
 }

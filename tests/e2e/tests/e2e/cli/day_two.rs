@@ -110,7 +110,9 @@ fn top_and_the_slow_log_name_a_query_without_its_values_and_the_advice_cures_it(
     };
     while run_as(&servers, token.trim(), &["--via", &servers.address(1), "ls"]).code != Some(0) {}
     while run_as(&servers, token.trim(), &["--via", &servers.address(2), "ls"]).code != Some(0) {}
-    for index in 0..3 { find(index); }
+    for index in 0..3 {
+        find(index);
+    }
 
     let shapes_of_finds = || {
         let mut shapes = json_of(&servers, "top --limit 100")["shapes"].as_array().unwrap().clone();
@@ -130,7 +132,7 @@ fn top_and_the_slow_log_name_a_query_without_its_values_and_the_advice_cures_it(
     assert!(run(&servers, "top").ok().contains(advice));
     run(&servers, advice.strip_prefix("shoal ").unwrap()).ok();
     while !run(&servers, "index list app").ok().contains("ready") {}
-find(0);
+    find(0);
     let shapes = shapes_of_finds();
     assert!(shapes.iter().all(|shape| shape["advice"].is_null()), "{shapes:?}");
     let indexed = shapes.iter().find(|shape| shape["index"] == "mail-to").unwrap();
