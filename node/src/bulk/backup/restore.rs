@@ -285,15 +285,22 @@ impl Restore<'_> {
     async fn check_collection(&self, target: &RestoreTarget<'_>) -> Result<(), Failure> {
         let RestoreTarget { saved, into, state } = *target;
         let Some(collection) = &saved.collection else { return Ok(()) };
-        let scratch = tempfile::tempdir_in(scratch_dir()?)?;
-        let mut records =
-            MergedRecords::start(&self.repository, saved, scratch.path().to_owned()).await?;
-        if records.next().await?.is_some() || state == TargetState::Begun {
+        // A restore that continues has passed this check, and may have removed all keys since.
+        if state == TargetState::Begun {
             return Ok(());
         }
 
+        let scratch = tempfile::tempdir_in(scratch_dir()?)?;
+        let mut records =
+            MergedRecords::start(&self.repository, saved, scratch.path().to_owned()).await?;
+        while let Some(batch) = records.next().await? {
+            if !batch.is_empty() {
+                return Ok(());
+            }
+        }
+
         // A restore in place also removes a collection that is newer than the backup.
-        if self.args.in_place && state == TargetState::InUse {
+        if self.args.in_place && state != TargetState::Missing {
             let keyspace = self.client.keyspace(into.as_str()).await?;
             if keyspace.collection(collection.clone())?.scan().limit(1).count().await?.rows > 0 {
                 return Ok(());
