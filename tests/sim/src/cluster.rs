@@ -81,6 +81,9 @@ use self::world::{Outside, Wake, World};
 pub struct Options {
     /// Number of operations that clients begin; `None` to draw it from the seed.
     pub steps: Option<usize>,
+    /// The number of nodes at the start of a history with all kinds of faults, instead of three to
+    /// five.
+    pub nodes: Option<u8>,
     /// Whether to keep the text of the trace.
     pub trace: bool,
     /// The built-in fault that the checkers must notice.
@@ -170,7 +173,7 @@ impl Sim {
         if options.regions {
             scenario.spread(&mut dice, options);
         } else if options.mix || options.days || options.documents {
-            scenario.mix(&mut dice);
+            scenario.mix(&mut dice, options.nodes);
         }
         if options.days {
             scenario.shorten_days(&mut dice);

@@ -40,6 +40,10 @@ struct Arguments {
     /// Number of operations that clients begin, instead of a random one.
     #[arg(long)]
     steps: Option<usize>,
+    /// Number of nodes at the start, instead of three to five. With more, a query across a keyspace
+    /// needs several sets of replicas.
+    #[arg(long, requires = "documents", conflicts_with = "regions", value_parser = clap::value_parser!(u8).range(3..=16))]
+    nodes: Option<u8>,
     /// Print every message and every effect.
     #[arg(long)]
     trace: bool,
@@ -153,6 +157,7 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         count,
         jobs,
         steps,
+        nodes,
         trace,
         mutant,
         mix,
@@ -168,6 +173,7 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
     let seed = seed.unwrap_or_default();
     let options = Options {
         steps,
+        nodes,
         trace,
         mutant,
         mix,

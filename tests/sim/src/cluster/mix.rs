@@ -15,11 +15,12 @@ use super::faults::Act;
 use super::scenario::{FaultKind, NetworkProfile, Scenario};
 
 impl Scenario {
-    /// Adds these faults to the scenario.
-    pub fn mix(&mut self, dice: &mut Dice) {
+    /// Adds these faults to the scenario. `nodes` replaces the random number of nodes.
+    pub fn mix(&mut self, dice: &mut Dice, nodes: Option<u8>) {
         let grows = dice.percent(60);
         let loses = dice.percent(60);
-        self.nodes = if grows { dice.pick(&[3, 3, 4, 5]) } else { self.nodes.max(3) };
+        let drawn = if grows { dice.pick(&[3, 3, 4, 5]) } else { self.nodes.max(3) };
+        self.nodes = nodes.map_or(drawn, usize::from);
         self.rots = dice.percent(25);
         let with_one_write = if loses || self.rots { (3, 0, 0) } else { (3, 3, 1) };
         // Use one replication class for all keyspaces, because repairing and moving the partitions

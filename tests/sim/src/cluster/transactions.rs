@@ -52,7 +52,7 @@ impl Scenario {
             if options.regions {
                 drawn.spread(dice, options);
             } else {
-                drawn.mix(dice);
+                drawn.mix(dice, None);
             }
             if drawn.hosts() <= hosts_max && (options.regions || grows == (drawn.newcomers > 0)) {
                 break drawn;

@@ -12,6 +12,7 @@ use shoal_testkit::tier;
 /// All kinds of faults at once: nodes join and leave, disks are lost or restored, bits flip.
 const MIX: Options = Options {
     steps: None,
+    nodes: None,
     trace: false,
     mutant: None,
     mix: true,
