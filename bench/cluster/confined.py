@@ -68,14 +68,13 @@ class ConfinedServers(Servers):
         return [index for index, process in enumerate(self.processes) if process]
 
     def must(self, *arguments):
-        """Runs a `shoal` command that must succeed, and returns its last line of JSON."""
+        """Runs a `shoal` command that must succeed, and returns its last line of JSON, if any."""
         command = self.begin("--json", "--timeout", WAIT_SECONDS, *arguments)
         out = command.communicate()[0]
-        return (
-            json.loads(out.splitlines()[-1])
-            if command.returncode == 0
-            else fail(f"`shoal {arguments[0]}` has failed")
-        )
+        if command.returncode != 0:
+            fail(f"`shoal {arguments[0]}` has failed")
+        lines = out.splitlines()
+        return json.loads(lines[-1]) if lines else None
 
     def load(self, place, records):
         """Streams pairs of key and JSON into `KEYSPACE` or `KEYSPACE/COLLECTION`. Returns their
