@@ -150,7 +150,7 @@ def compare_restores(servers, rounds):
 
 
 def restore(servers, *source):
-    """Restores all keyspaces anew. Returns the seconds, the most memory and the most open files."""
+    """Restores all keyspaces again. Returns the seconds, the most memory and the most open files."""
     for name in ["cache", *MERGING, *CONSISTENT]:
         must(servers, "keyspace", "drop", name, "--now", "--yes")
 

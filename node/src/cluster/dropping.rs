@@ -99,7 +99,7 @@ async fn drop_live(args: &DropArgs, client: &Client, out: &mut Output) -> Result
         return Err(failure.hint("--yes drops it without confirmation"));
     }
 
-    // The question may have been open for long. The answer holds only for the keyspace that was
+    // The prompt may have been open for long. The consent holds only for the keyspace that was
     // counted.
     let counted = keyspace.info().id;
     if client.show_keyspace(name).await?.id != counted {
@@ -135,8 +135,8 @@ async fn free(
     out: &mut Output,
 ) -> Result<(), Failure> {
     let name = args.name.as_str();
-    let question = format_args!("Free the dropped keyspace {name}? This cannot be undone.");
-    if !args.yes && !confirms(question)? {
+    let prompt = format_args!("Free the dropped keyspace {name}? This cannot be undone.");
+    if !args.yes && !confirms(prompt)? {
         return Err(Failure::usage("nothing was freed").hint("--yes frees it without confirmation"));
     }
     for id in ids {

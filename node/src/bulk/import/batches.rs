@@ -185,7 +185,7 @@ async fn import_batch(
     Ok((counts, loaded.ended_session))
 }
 
-/// Makes a batch of a restore in place begin anew, whatever an interrupted run has done of it.
+/// Makes a batch of a restore in place start over, whatever an interrupted run has done of it.
 async fn forget_earlier_run(import: &mut Import<'_>, text: &[u8]) -> Result<(), Failure> {
     // An addition with an unknown outcome may still arrive. So it is completed first.
     let has_unknown_outcome = import.applier.ledger().has_bound();
