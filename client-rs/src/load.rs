@@ -23,9 +23,10 @@ use shoal_protocol::time::{Hlc, WallTime};
 pub struct LoadAuthor {
     /// A session that writes nothing else to the keys of the load.
     pub grant: SessionGrant,
-    /// The time of the writes.
+    /// The date of the writes: a moment before the keyspace was created. So whatever a client
+    /// writes during the load is later, and wins over a page that arrives after it.
     pub wall: WallTime,
-    /// The settings of the keyspace at that time.
+    /// The settings of the keyspace.
     pub spec: KeyspaceSpec,
 }
 

@@ -176,6 +176,7 @@ async fn import_checked(
 ) -> Result<LineCounts, Failure> {
     let input = CheckedInput::open(args)?;
     let is_new = existing.is_none();
+    let began_at = client.time();
     let keyspace = match existing {
         Some(keyspace) => keyspace,
         None => {
@@ -194,7 +195,7 @@ async fn import_checked(
     // An interrupted load goes on as one, also without `--create`: the ledger of an ordinary import
     // does not know which counters it has added.
     if may_load || first::progress_dir(&ledger).exists() {
-        return first::run(args, &importer, &input, &ledger, is_new).await;
+        return first::run(args, &importer, &input, &ledger, is_new.then_some(began_at)).await;
     }
     let is_begun = || Ok::<_, Failure>(importer.open(&ledger)?.resumed().is_some());
     if args.create && !is_new && !is_begun()? && !is_unused(args, &importer.keyspace).await? {

@@ -39,8 +39,13 @@ impl Stepped {
 
     /// Forwards a few packets. Returns whether the command still runs.
     pub fn step(&mut self) -> bool {
+        self.forward(STEP_BYTES)
+    }
+
+    /// Forwards whole packets until they have this many bytes, or no more arrive.
+    fn forward(&mut self, bytes: usize) -> bool {
         let mut packet = vec![0; usize::from(u16::MAX)];
-        let end = self.forwarded_bytes + STEP_BYTES;
+        let end = self.forwarded_bytes + bytes;
         while self.forwarded_bytes < end
             && let Ok((length, from)) = self.relay.recv_from(&mut packet)
         {
@@ -62,6 +67,14 @@ impl Stepped {
     pub fn run_until(&mut self, is_reached: impl Fn() -> bool) {
         while !is_reached() {
             assert!(self.step(), "the command has ended early: {:?}", self.process.wait());
+        }
+    }
+
+    /// Like `run_until`, but checks after each packet.
+    #[track_caller]
+    pub fn run_by_packet_until(&mut self, is_reached: impl Fn() -> bool) {
+        while !is_reached() {
+            assert!(self.forward(1), "the command has ended early: {:?}", self.process.wait());
         }
     }
 

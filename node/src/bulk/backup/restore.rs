@@ -46,8 +46,8 @@ use crate::terminal::progress;
 /// Without --in-place or --as-new, the keyspaces must not exist yet or be empty.
 /// The cluster can have any number of nodes. A keyspace that the restore creates itself is filled
 /// several times as fast as an existing one. To continue an interrupted restore, run the same
-/// command again. Let clients write only after it has ended, because the backup can win over their
-/// writes.
+/// command again. Start clients only after it has ended, because they would miss the keys that are
+/// still to come.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("moment").args(["backup", "at"]))]
 pub(crate) struct Args {
@@ -516,6 +516,7 @@ impl Restore<'_> {
     ) -> Result<(LineCounts, RemovedKeys), Failure> {
         let RestoreTarget { saved, into, state } = *target;
         let settings = saved.settings.spec;
+        let began_at = self.client.time();
         match state {
             TargetState::Missing => {
                 if self.args.in_place {
@@ -544,7 +545,7 @@ impl Restore<'_> {
         let importer = self.importer(saved, keyspace.clone());
         let mut batches = Batches::open(importer, progress_dir.clone(), self.args.jobs)?;
         if state == TargetState::Missing {
-            batches.note_created()?;
+            batches.note_created(began_at)?;
         }
         // Indexes come first, so that they are ready when the last record is written.
         let overwrites = self.overwrites(into);

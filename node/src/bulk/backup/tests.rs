@@ -54,6 +54,7 @@ impl Rig {
             name: KeyspaceName::new("app").unwrap(),
             spec,
             area: None,
+            is_renamed: false,
         };
         FullSchedule { full, full_every: 7 }
             .plan(&self.repository, cluster.into(), &[info], self.now())

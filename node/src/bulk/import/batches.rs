@@ -10,8 +10,10 @@ mod progress;
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
+use shoal_client::load::LoadAuthor;
 use shoal_client::{Client, Keyspace};
 use shoal_protocol::client::SessionGrant;
+use shoal_protocol::time::WallTime;
 
 use self::progress::FinishedBatches;
 use super::{Import, ImportOptions, LineCounts, load};
@@ -84,13 +86,13 @@ impl Batches {
         })
     }
 
-    /// Notes that the command has just created the keyspace. If that merges, all batches are then
-    /// sent as pages, also after an interruption.
-    pub(crate) fn note_created(&mut self) -> Result<(), Failure> {
+    /// Notes that the command has created the keyspace, just after `began_at`. If that merges, all
+    /// batches are then sent as pages with this date, also after an interruption.
+    pub(crate) fn note_created(&mut self, began_at: WallTime) -> Result<(), Failure> {
         if self.importer.keyspace.info().spec.kind.has_versions() {
             return Ok(());
         }
-        self.finished.begin_load()
+        self.finished.begin_load(began_at)
     }
 
     /// Starts the next batch, as soon as a job is free.
@@ -109,12 +111,12 @@ impl Batches {
             self.collect_job().await?;
         }
 
-        let session = if self.finished.is_load { Some(self.session().await?) } else { None };
+        let author = self.author().await?;
         let importer = self.importer.clone();
         let ledger = self.finished.ledger(number);
         let bar = self.bar.clone();
         self.jobs.start(async move || {
-            let job = import_batch(&importer, &ledger, session, batch).await;
+            let job = import_batch(&importer, &ledger, author, batch).await;
             bar.inc(bytes_count);
             job.map(|(counts, ended_session)| FinishedJob { number, counts, ended_session })
         });
@@ -138,6 +140,13 @@ impl Batches {
         self.finished.add(job.number, job.counts)
     }
 
+    /// Returns the author for the pages of a new batch; `None` if the batches are no load.
+    async fn author(&mut self) -> Result<Option<LoadAuthor>, Failure> {
+        let Some(wall) = self.finished.load_date else { return Ok(None) };
+        let grant = self.session().await?;
+        Ok(Some(LoadAuthor { grant, wall, spec: self.importer.keyspace.info().spec }))
+    }
+
     /// Returns the session for a new batch. A load can last longer than one session.
     async fn session(&mut self) -> Result<SessionGrant, Failure> {
         let now = self.importer.client.time();
@@ -151,12 +160,12 @@ impl Batches {
     }
 }
 
-/// Imports one batch, by pages if it has a session for them. Returns its counts, and the session of
+/// Imports one batch, by pages if it has an author for them. Returns its counts, and the session of
 /// pages that could not be sent.
 async fn import_batch(
     importer: &Importer,
     ledger: &Path,
-    session: Option<SessionGrant>,
+    author: Option<LoadAuthor>,
     batch: LineBatch,
 ) -> Result<(LineCounts, Option<SessionGrant>), Failure> {
     let LineBatch { text, numbers } = batch;
@@ -166,11 +175,11 @@ async fn import_batch(
     if importer.options.is_exact {
         forget_earlier_run(&mut import, &text).await?;
     }
-    let Some(session) = session else {
+    let Some(author) = author else {
         return Ok((import.run(&text[..]).await?, None));
     };
 
-    let loaded = load::send_batch(&import.applier, session, &text).await?;
+    let loaded = load::send_batch(&import.applier, author, &text).await?;
     let loaded_count = loaded.lines.len();
     let mut counts = LineCounts::default();
     if loaded_count < lines {

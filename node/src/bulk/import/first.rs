@@ -11,6 +11,7 @@
 use std::mem::take;
 use std::path::{Path, PathBuf};
 
+use shoal_protocol::time::WallTime;
 use shoal_server::json::record::JsonRecord;
 
 use super::batches::{Batches, Importer, LineBatch};
@@ -32,18 +33,19 @@ pub(super) fn progress_dir(ledger: &Path) -> PathBuf {
     ledger.with_extension("load")
 }
 
-/// Runs or continues the import. `is_new` says that the keyspace was created just now.
+/// Runs or continues the import. If this run has created the keyspace, `began_at` is a moment
+/// before that.
 pub(super) async fn run(
     args: &Args,
     importer: &Importer,
     input: &CheckedInput,
     ledger: &Path,
-    is_new: bool,
+    began_at: Option<WallTime>,
 ) -> Result<LineCounts, Failure> {
     let directory = progress_dir(ledger);
     let mut batches = Batches::open(importer.clone(), directory.clone(), jobs::default_count())?;
-    if is_new {
-        batches.note_created()?;
+    if let Some(began_at) = began_at {
+        batches.note_created(began_at)?;
     } else {
         note("note: continuing the interrupted import");
     }

@@ -35,16 +35,15 @@ pub(super) struct LoadedBatch {
     pub(super) ended_session: Option<SessionGrant>,
 }
 
-/// Stores the plain records of a batch. `session` makes their objects, unless an earlier run has
+/// Stores the plain records of a batch. `new_author` makes their objects, unless an earlier run has
 /// begun the batch.
 pub(super) async fn send_batch(
     applier: &Applier<'_>,
-    session: SessionGrant,
+    new_author: LoadAuthor,
     text: &[u8],
 ) -> Result<LoadedBatch, Failure> {
     let info = applier.keyspace.info();
     let earlier = applier.ledger().begun_load();
-    let new_author = LoadAuthor { grant: session, wall: applier.client.time(), spec: info.spec };
     let author = earlier.map_or(new_author, |begun| begun.author);
 
     let (numbers, rows): (Vec<u64>, Vec<LoadRow>) =

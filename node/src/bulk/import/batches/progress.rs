@@ -10,6 +10,9 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
+use serde::{Deserialize, Serialize};
+use shoal_protocol::time::WallTime;
+
 use crate::bulk::durable::{lock_directory, make_durable_directory, write_durably};
 use crate::bulk::import::{BATCH_BYTES, LineCounts};
 use crate::terminal::failure::Failure;
@@ -17,13 +20,20 @@ use crate::terminal::failure::Failure;
 pub(super) struct FinishedBatches {
     directory: PathBuf,
     _lock: File,
-    /// Whether the batches are sent as pages of a bulk load.
-    pub(super) is_load: bool,
+    /// The date of all records, if the batches are sent as pages of a bulk load.
+    pub(super) load_date: Option<WallTime>,
     pub(super) count: u64,
     pub(super) lines: LineCounts,
     /// The batches that have finished before an earlier one. After an interruption they are run
     /// again, and their ledgers say that nothing is left to do.
     early: BTreeMap<u64, LineCounts>,
+}
+
+/// What must stay the same when a load continues.
+#[derive(Serialize, Deserialize)]
+struct LoadMarker {
+    batch_bytes: usize,
+    date: WallTime,
 }
 
 impl FinishedBatches {
@@ -41,20 +51,25 @@ impl FinishedBatches {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Default::default(),
             read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(fail)?,
         };
-        let is_load = match std::fs::read_to_string(directory.join(LOAD)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-            Err(error) => return Err(fail(error)),
-            Ok(size) if size == BATCH_BYTES.to_string() => true,
-            // Finished batches are skipped by their number, so they must have the same lines.
-            Ok(_) => return Err(fail(io::Error::other("another version has begun this load"))),
+        let marker: Option<LoadMarker> = match std::fs::read(directory.join(LOAD)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(fail)?,
         };
-        Ok(Self { directory, _lock: lock, is_load, count, lines, early: BTreeMap::new() })
+
+        // Finished batches are skipped by their number, so they must have the same lines.
+        if marker.as_ref().is_some_and(|marker| marker.batch_bytes != BATCH_BYTES) {
+            return Err(fail(io::Error::other("another version has begun this load")));
+        }
+        let load_date = marker.map(|marker| marker.date);
+        Ok(Self { directory, _lock: lock, load_date, count, lines, early: BTreeMap::new() })
     }
 
     /// Stores that the batches are sent as pages. No batch may have begun.
-    pub(super) fn begin_load(&mut self) -> Result<(), Failure> {
-        self.is_load = true;
-        write_durably(&self.directory.join(LOAD), BATCH_BYTES.to_string().as_bytes())
+    pub(super) fn begin_load(&mut self, date: WallTime) -> Result<(), Failure> {
+        self.load_date = Some(date);
+        let marker = LoadMarker { batch_bytes: BATCH_BYTES, date };
+        let bytes = serde_json::to_vec(&marker).map_err(io::Error::from)?;
+        write_durably(&self.directory.join(LOAD), &bytes)
             .map_err(|error| Failure::file(&self.directory, &error))
     }
 
@@ -83,7 +98,7 @@ impl FinishedBatches {
 }
 
 const FINISHED: &str = "finished.json";
-/// Exists if the batches are sent as pages, and holds their size.
+/// Exists if the batches are sent as pages, and holds the `LoadMarker`.
 const LOAD: &str = "load";
 
 #[cfg(test)]

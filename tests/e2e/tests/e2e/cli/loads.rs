@@ -95,3 +95,19 @@ fn a_killed_first_import_continues_counts_once_and_needs_no_read_and_no_wal() {
     let found = dev.run(&["count", "stock", "--where", "left=7"]).ok();
     assert_eq!(found.trim(), "4000");
 }
+
+#[test]
+fn a_write_of_a_client_wins_over_a_row_that_is_loaded_after_it() {
+    let dev = Dev::start_one();
+    let file = dev.place.write("stock.csv", "id,shelf\n1,imported\n");
+    let import = ["import", "stock", &file, "--key", "id", "--documents", "--create"];
+    let import = [&import[..], &["--collection", "items", "--conflict", "lww"]].concat();
+
+    // The command gets no further than the creation of the keyspace.
+    let mut import = Stepped::start(&mut dev.place.command(&import), dev.address(0));
+    import.run_by_packet_until(|| dev.run(&["keyspace", "show", "stock"]).code == Some(0));
+    dev.run(&["patch", "stock/items/1", r#"{"shelf":"moved"}"#]).ok();
+
+    assert!(import.finish());
+    assert_eq!(dev.run(&["count", "stock/items", "--where", "shelf=moved"]).ok(), "1\n");
+}
