@@ -60,11 +60,10 @@ impl Conversation {
         frame(FrameKind::Hello, RequestId(0), |out| codec::encode_to(&hello, out))
     }
 
-    /// Returns the bytes of a request, which must be served within `deadline_ms`.
+    /// Returns the bytes of a request.
     #[must_use]
-    pub fn request(request: RequestId, body: BrowserRequest, deadline_ms: u32) -> Bytes {
-        let call = Call { deadline_ms, request: body };
-        frame(FrameKind::Request, request, |out| codec::encode_to(&call, out))
+    pub fn request(request: RequestId, call: &BrowserCall) -> Bytes {
+        frame(FrameKind::Request, request, |out| codec::encode_to(call, out))
     }
 
     /// Handles received bytes, and returns the messages that they complete.
@@ -104,10 +103,11 @@ impl Conversation {
 }
 
 /// A `ClientCall` whose request is a `BrowserRequest`.
-#[derive(Serialize)]
-struct Call {
-    deadline_ms: u32,
-    request: BrowserRequest,
+#[derive(Debug, Serialize)]
+pub struct BrowserCall {
+    pub deadline_ms: u32,
+    pub request: BrowserRequest,
+    pub expects_original_name: bool,
 }
 
 /// The requests that a browser sends, encoded like the `ClientRequest` of this name. The code for

@@ -282,7 +282,7 @@ impl Sandbox {
         };
         self.keyspaces
             .entry(name.clone())
-            .or_insert(KeyspaceInfo { id, name, spec, area: None })
+            .or_insert(KeyspaceInfo { id, name, spec, area: None, is_renamed: false })
             .clone()
     }
 

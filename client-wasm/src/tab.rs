@@ -22,7 +22,7 @@ use shoal_protocol::time::{Instant, Now};
 use self::residency::Residency;
 use self::subscriptions::Subscription;
 pub use self::subscriptions::SubscriptionState;
-use crate::conversation::{BrowserRequest, Conversation, KeyspaceQuery, NodeMessage};
+use crate::conversation::{BrowserCall, BrowserRequest, Conversation, KeyspaceQuery, NodeMessage};
 use crate::replica::{
     Collection, Effect, Input, LocalWrite, Outcome, Reading, Replica, ServerRows, StoreError,
     StoredRecord,
@@ -488,8 +488,12 @@ impl Tab {
         out: &mut Vec<Action>,
     ) {
         if self.is_accepted {
-            let body = self.withhold(request, body);
-            out.push(Action::Send(Conversation::request(request, body, deadline_ms)));
+            let call = BrowserCall {
+                deadline_ms,
+                request: self.withhold(request, body),
+                expects_original_name: !self.replica.keyspaces().any(|info| info.is_renamed),
+            };
+            out.push(Action::Send(Conversation::request(request, &call)));
         }
     }
 

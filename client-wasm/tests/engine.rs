@@ -128,7 +128,7 @@ fn page() -> Page {
     assert_eq!(body, ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() }));
     let spec =
         KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings));
-    let info = KeyspaceInfo { id: KeyspaceId(1), name, spec, area: None };
+    let info = KeyspaceInfo { id: KeyspaceId(1), name, spec, area: None, is_renamed: false };
     let response: Result<ClientResponse, RequestError> = Ok(ClientResponse::Keyspace(info));
     page.hear(FrameKind::Response, request, |out| codec::encode_to(&response, out));
     page

@@ -117,6 +117,19 @@ pub struct ClientCall {
     pub deadline_ms: u32,
     /// The request.
     pub request: ClientRequest,
+    /// Whether the client knows its keyspaces only by the names with which they were created. A
+    /// request for one that an undrop has renamed then fails with `KeyspaceGone`. So a client that
+    /// has missed the drop looks its name up again, instead of following the data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expects_original_name: bool,
+}
+
+impl ClientCall {
+    /// Creates a call that is also served by a renamed keyspace.
+    #[must_use]
+    pub const fn new(deadline_ms: u32, request: ClientRequest) -> Self {
+        Self { deadline_ms, request, expects_original_name: false }
+    }
 }
 
 /// Reads one object from `r` replicas. `quorum/read.rs` of the node carries it out. Clients build
@@ -421,8 +434,11 @@ pub struct KeyspaceInfo {
     /// Its settings.
     pub spec: KeyspaceSpec,
     /// Where it is stored; `None` while the cluster names no regions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub area: Option<Area>,
+    /// Whether an undrop has given it another name than it was created with.
+    #[serde(default)]
+    pub is_renamed: bool,
 }
 
 /// A keyspace that was dropped, and whose rows are still kept.

@@ -252,6 +252,8 @@ impl Builder {
             routes: RouteTable::new(&addresses),
             own_writes: OwnWrites::default(),
             keyspaces: Mutex::default(),
+            // A client that restores is given the keys that another one has looked up.
+            expects_original_names: (!self.restoring).into(),
             session: Mutex::new(
                 self.session.map(|stored| Arc::new(SharedSession::new(stored.resume()))),
             ),

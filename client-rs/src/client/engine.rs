@@ -57,6 +57,8 @@ pub(crate) struct Engine {
     /// Counts the requests that any node can take. It begins at random, so that clients differ.
     pub(super) turn: AtomicUsize,
     pub(super) keyspaces: Mutex<BTreeMap<KeyspaceName, Arc<KnownKeyspace>>>,
+    /// See [`ClientCall::expects_original_name`].
+    pub(super) expects_original_names: AtomicBool,
     pub(super) session: Mutex<Option<Arc<SharedSession>>>,
     pub(super) counter_queues: CounterQueues,
     pub(super) slots: SequenceSlots,
@@ -324,10 +326,7 @@ impl Engine {
                 // Boxed, because every request would otherwise copy the size of this future.
                 Box::pin(self.repair_own_writes(&target, grant, call, &sent_flag)).await?;
             }
-            let sent = || ClientCall {
-                deadline_ms: self.deadline_ms(call.deadline),
-                request: sent.clone(),
-            };
+            let sent = || self.client_call(sent.clone(), call.deadline);
             let began = self.clock.instant();
             let mut result = self.pool.call(&target, grant, sent, &sent_flag).await;
             self.note_result(call, &target, &result, began);
@@ -608,9 +607,18 @@ impl Engine {
         Attempts::new(repeat, self.clock.instant(), deadline, nodes_count)
     }
 
+    /// Returns the message for one attempt of a request.
+    pub(super) fn client_call(&self, request: ClientRequest, deadline: Instant) -> ClientCall {
+        ClientCall {
+            deadline_ms: self.deadline_ms(deadline),
+            request,
+            expects_original_name: self.expects_original_names.load(Ordering::Relaxed),
+        }
+    }
+
     /// Returns the time limit for the node. It is a little shorter than the remaining time, so that
     /// the node's response still arrives in time.
-    pub(super) fn deadline_ms(&self, deadline: Instant) -> u32 {
+    fn deadline_ms(&self, deadline: Instant) -> u32 {
         let remaining = deadline.since(self.clock.instant());
         let limit = remaining.saturating_sub((remaining / 10).min(RESPONSE_TRANSIT));
         u32::try_from(limit.as_millis()).unwrap_or(u32::MAX).max(1)

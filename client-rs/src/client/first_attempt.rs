@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use shoal_protocol::client::{ClientCall, ClientResponse, SessionGrant};
+use shoal_protocol::client::{ClientResponse, SessionGrant};
 use shoal_protocol::time::Instant;
 use tokio::time::timeout_at;
 
@@ -42,10 +42,7 @@ impl Engine {
 
         let sent_flag = SentFlag::default();
         let mut attempt = pin!(async {
-            let sent = || ClientCall {
-                deadline_ms: self.deadline_ms(call.deadline),
-                request: call.request.clone(),
-            };
+            let sent = || self.client_call(call.request.clone(), call.deadline);
             let result = self.pool.call(&target, grant, sent, &sent_flag).await;
             self.note_result(&call, &target, &result, began);
             judge(result)

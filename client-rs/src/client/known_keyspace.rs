@@ -8,6 +8,7 @@
 //! stays with its own keyspace.
 
 use std::ops::Deref;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use shoal_protocol::address::KeyspaceName;
@@ -79,6 +80,9 @@ impl Engine {
         let request = ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() });
         let info = keyspace_in(Box::pin(self.cluster_request(request, Repeat::Reads)).await?)?;
         Box::pin(self.choose_region(&info)).await?;
+        if info.is_renamed {
+            self.accept_renamed_keyspaces();
+        }
 
         let known =
             KnownKeyspace { info, successor: OnceLock::new(), predecessor: OnceLock::new() };
@@ -112,6 +116,11 @@ impl Engine {
         _ = found.predecessor.set(Predecessor { id: known.id, left_at: self.clock.now().wall });
         _ = known.successor.set(found);
         true
+    }
+
+    /// Lets requests reach keyspaces that an undrop has renamed.
+    pub(super) fn accept_renamed_keyspaces(&self) {
+        self.expects_original_names.store(false, Ordering::Relaxed);
     }
 
     pub(super) fn forget_keyspace(&self, name: &KeyspaceName) {

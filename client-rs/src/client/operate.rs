@@ -153,6 +153,10 @@ impl Engine {
     ) -> Result<Written, Error> {
         let deadline = self.deadline(None);
         let class = self.class_of(operation.place.keyspace);
+        // An operation that an earlier process has stored is for an id, whatever its name is now.
+        if class.is_none() {
+            self.accept_renamed_keyspaces();
+        }
         let partition = class.map(|class| operation.place.partition(class));
         let write = Write { level: operation.level.or(self.settings.level), ..operation.request() };
         let request = ClientRequest::Data(DataRequest::Write(self.marked(write)));

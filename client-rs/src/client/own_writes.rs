@@ -20,8 +20,7 @@ use shoal_protocol::access::is_within;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    BatchItem, ClientCall, ClientRequest, ClientResponse, DataRequest, Get, Scan, ScanScope,
-    SessionGrant,
+    BatchItem, ClientRequest, ClientResponse, DataRequest, Get, Scan, ScanScope, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
@@ -326,10 +325,7 @@ impl Engine {
             let count_before = missing.len();
             let gets = missing.split_off(count_before.saturating_sub(REPAIRED_KEYS_MAX));
             let request = ClientRequest::Batch(gets.iter().cloned().map(BatchItem::Get).collect());
-            let batch = || ClientCall {
-                deadline_ms: self.deadline_ms(call.deadline),
-                request: request.clone(),
-            };
+            let batch = || self.client_call(request.clone(), call.deadline);
             let response = self.pool.call(target, grant, batch, sent_flag).await?;
             let ClientResponse::Batch(results) = response else { return Err(End::Lost) };
 

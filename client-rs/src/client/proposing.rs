@@ -11,9 +11,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, DataRequest, SessionGrant,
-};
+use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, SessionGrant};
 use shoal_protocol::conditional::{
     Change, ConditionalWrite, Done, Proposal, Version, order_proposers, proposer_patience,
 };
@@ -118,10 +116,7 @@ impl Engine {
                     write: write.cloned().map(Box::new),
                     is_failover,
                 };
-                ClientCall {
-                    deadline_ms: self.deadline_ms(deadline),
-                    request: ClientRequest::Data(DataRequest::Propose(proposal)),
-                }
+                self.client_call(ClientRequest::Data(DataRequest::Propose(proposal)), deadline)
             };
             async move { self.pool.call(&target, grant, call, &sent_flag).await }
         };

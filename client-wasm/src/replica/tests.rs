@@ -35,6 +35,7 @@ pub(crate) fn keyspace() -> KeyspaceInfo {
         name: shoal_protocol::address::KeyspaceName::new("app").unwrap(),
         spec,
         area: None,
+        is_renamed: false,
     }
 }
 

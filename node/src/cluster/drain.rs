@@ -186,6 +186,7 @@ mod tests {
                 name: KeyspaceName::new("locks").unwrap(),
                 spec,
                 area,
+                is_renamed: false,
             };
             unneeded(&members, &[locks], NodeId(node)).iter().map(|node| node.0).collect::<Vec<_>>()
         };

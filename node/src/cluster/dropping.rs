@@ -161,7 +161,7 @@ pub(super) async fn undrop(args: UndropArgs, client: &Client) -> Result<Keyspace
         )));
     }
 
-    let info = result.map_err(|error| match Failure::from(error) {
+    result.map_err(|error| match Failure::from(error) {
         failure if failure.code() == "keyspace_exists" => {
             failure.hint("`--as NAME` brings the dropped one back under another name")
         }
@@ -169,14 +169,7 @@ pub(super) async fn undrop(args: UndropArgs, client: &Client) -> Result<Keyspace
             failure.hint("`shoal keyspace list --dropped` shows what can be brought back")
         }
         failure => failure,
-    })?;
-    if info.name != args.name {
-        note(format_args!(
-            "note: browsers and Rust services that have missed the drop of {} now reach {}, if their tokens have rights for it",
-            args.name, info.name
-        ));
-    }
-    Ok(info)
+    })
 }
 
 pub(super) async fn list(client: &Client, out: &mut Output) -> Result<(), Failure> {

@@ -98,8 +98,13 @@ fn scan_cursor(bytes: &[u8], order: Option<&str>) -> Option<Bytes> {
         class: CLASS,
         ..KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Lww))
     };
-    let info =
-        KeyspaceInfo { id: PLACE.keyspace, name: KeyspaceName::new("app").ok()?, spec, area: None };
+    let info = KeyspaceInfo {
+        id: PLACE.keyspace,
+        name: KeyspaceName::new("app").ok()?,
+        spec,
+        area: None,
+        is_renamed: false,
+    };
     rewrite_scan_cursor(
         bytes,
         info,

@@ -100,6 +100,7 @@ impl FakeCluster {
                 ..KeyspaceSpec::new(layout, KeyspaceKind::merging(conflict))
             },
             area: None,
+            is_renamed: false,
         };
 
         Self(Arc::new(Mutex::new(World {

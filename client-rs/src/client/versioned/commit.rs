@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use rand_core::Rng;
-use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse};
+use shoal_protocol::client::{ClientRequest, ClientResponse};
 use shoal_protocol::conditional::{IdempotencyKey, Stamp};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::time::Instant;
@@ -223,8 +223,7 @@ impl Engine {
                 .unhedged_for(2 * intent_patience(farthest))
         };
         let send = |target: Arc<Target>, sent_flag: SentFlag| async move {
-            let call =
-                || ClientCall { deadline_ms: self.deadline_ms(deadline), request: request.clone() };
+            let call = || self.client_call(request.clone(), deadline);
             match self.pool.call(&target, grant, call, &sent_flag).await {
                 // A conflict is recorded, so it is the outcome of all attempts.
                 Err(End::Responded(error @ RequestError::Conflict)) => {

@@ -78,8 +78,7 @@ fn hello() -> ClientHello {
 }
 
 static LEFT: AtomicBool = AtomicBool::new(false);
-static CALL: ClientCall =
-    ClientCall { deadline_ms: 1_000, request: ClientRequest::Cluster(ClusterRequest::Status) };
+static CALL: ClientCall = ClientCall::new(1_000, ClientRequest::Cluster(ClusterRequest::Status));
 
 async fn connected() -> (Connection, Node, Arc<AtomicUsize>) {
     let (reader, writer, mut node, writes) = streams();

@@ -99,6 +99,7 @@ impl Scene {
             name: KeyspaceName::new("app").unwrap(),
             spec,
             area: None,
+            is_renamed: false,
         };
 
         Self {

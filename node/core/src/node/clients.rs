@@ -127,7 +127,7 @@ impl Node {
     ) -> Result<Call<ClientRequest>, RequestError> {
         let timeout_ms = call.deadline_ms.min(DEADLINE_MS_MAX);
         let deadline = now.instant + Duration::from_millis(u64::from(timeout_ms));
-        let authorized = self.authorize(now, &caller.principal, &call.request);
+        let authorized = self.authorize(now, &caller.principal, &call);
 
         // A request that is not authorized costs time, too. So it is charged to its tenant, and
         // counts against the tenant's rate, before it is refused.
@@ -279,10 +279,10 @@ mod tests {
         let mut is_admitted = |name: &str, count| {
             let principal = Arc::new(Principal::named(name, None));
             let caller = Caller { principal, ..Caller::operator(Actor::session(30_000, 1)) };
-            let call = ClientCall {
-                deadline_ms: 1_000,
-                request: ClientRequest::Batch(vec![BatchItem::Get(get.clone()); count]),
-            };
+            let call = ClientCall::new(
+                1_000,
+                ClientRequest::Batch(vec![BatchItem::Get(get.clone()); count]),
+            );
             rig.handle(Input::ClientCall {
                 connection: ConnectionId(1),
                 request: RequestId(1),
@@ -339,10 +339,7 @@ mod tests {
         rig.handle(Input::PeerUp { hello: Box::new(hello) });
         assert!(rig.status().members[1].linked);
 
-        let call = ClientCall {
-            deadline_ms: 60_000,
-            request: ClientRequest::Cluster(ClusterRequest::Status),
-        };
+        let call = ClientCall::new(60_000, ClientRequest::Cluster(ClusterRequest::Status));
         let caller = Caller::operator(Actor::session(30_000, 1));
         rig.handle(Input::ClientCall {
             connection: ConnectionId(1),

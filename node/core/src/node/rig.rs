@@ -143,7 +143,7 @@ impl Rig {
         principal: Principal,
         request: ClientRequest,
     ) -> Result<ClientResponse, RequestError> {
-        let call = ClientCall { deadline_ms: 1_000, request };
+        let call = ClientCall::new(1_000, request);
         let caller = Caller {
             principal: Arc::new(principal),
             ..Caller::operator(Actor::session(30_000, 1))

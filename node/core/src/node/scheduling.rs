@@ -412,7 +412,7 @@ mod tests {
     fn request(tenant: u64, request: ClientRequest) -> Input {
         let principal = Arc::new(Principal { tenant: Tenant::of(tenant), ..Principal::operator() });
         let caller = Caller { principal, ..Caller::operator(Actor::session(30_000, 1)) };
-        let call = ClientCall { deadline_ms: 60_000, request };
+        let call = ClientCall::new(60_000, request);
         Input::ClientCall {
             connection: ConnectionId(tenant),
             request: RequestId(tenant),

@@ -117,11 +117,7 @@ mod tests {
                 });
                 count
             ]);
-            decode_call(
-                codec::encode(&ClientCall { deadline_ms: 1, request }).freeze(),
-                "ada".into(),
-                &slots,
-            )
+            decode_call(codec::encode(&ClientCall::new(1, request)).freeze(), "ada".into(), &slots)
         };
 
         let taken = slots.take(ClientKey::Tenant("bob".into())).await;
@@ -148,7 +144,7 @@ mod tests {
                 min_ctx: None,
                 level: None,
             }));
-            let body = codec::encode(&ClientCall { deadline_ms: 1, request }).freeze();
+            let body = codec::encode(&ClientCall::new(1, request)).freeze();
             decode_call(body, "ada".into(), &slots).now_or_never().is_none()
         };
         assert_eq!([1 << 20, 8 << 20].map(waits), [false, true]);

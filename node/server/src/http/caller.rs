@@ -164,8 +164,7 @@ impl HttpCaller {
         } else {
             Problem::stopping
         };
-        let call =
-            Box::new(ClientCall { deadline_ms: deadline_ms.unwrap_or(DEADLINE_MS), request });
+        let call = Box::new(ClientCall::new(deadline_ms.unwrap_or(DEADLINE_MS), request));
         let command = RouteCommand::Request {
             credentials: self.credentials.clone(),
             call,

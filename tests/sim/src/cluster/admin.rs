@@ -160,7 +160,7 @@ impl Sim {
         let deadline_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         match self.attempt(
             node,
-            ClientMessage::Call(grant, Box::new(ClientCall { deadline_ms, request })),
+            ClientMessage::Call(grant, Box::new(ClientCall::new(deadline_ms, request))),
             wait,
         )? {
             Outcome::Response(response) => {
@@ -269,13 +269,15 @@ impl Sim {
         let name =
             KeyspaceName::new(format!("rival-{}", self.history.fresh_value())).expect("a name");
         let spec = self.scenario.keyspaces[0].1;
-        let call = |name: &KeyspaceName| ClientCall {
-            deadline_ms: 3_000,
-            request: ClientRequest::Keyspace(KeyspaceRequest::Create {
-                name: name.clone(),
-                spec,
-                area: None,
-            }),
+        let call = |name: &KeyspaceName| {
+            ClientCall::new(
+                3_000,
+                ClientRequest::Keyspace(KeyspaceRequest::Create {
+                    name: name.clone(),
+                    spec,
+                    area: None,
+                }),
+            )
         };
 
         let nodes = self.world.nodes();

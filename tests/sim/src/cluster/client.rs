@@ -226,7 +226,7 @@ impl Client {
                     let node = running.rotation % world.nodes();
                     let left = running.deadline.since(world.now);
                     let deadline_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
-                    let call = ClientCall { deadline_ms, request: running.request.clone() };
+                    let call = ClientCall::new(deadline_ms, running.request.clone());
                     let grant = self.sessions[&running.session].grant();
                     self.next += 1;
                     let attempt = (self.index as u64) << 32 | self.next;

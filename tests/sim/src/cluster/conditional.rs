@@ -108,10 +108,10 @@ impl Sim {
             for (attempt, proposal) in
                 callers.due(&mut self.world.dice, client_clock(self.world.now, 0))
             {
-                let call = ClientCall {
-                    deadline_ms: DEADLINE_MS,
-                    request: ClientRequest::Data(DataRequest::Propose(proposal)),
-                };
+                let call = ClientCall::new(
+                    DEADLINE_MS,
+                    ClientRequest::Data(DataRequest::Propose(proposal)),
+                );
                 let node = self.world.dice.index(self.world.nodes());
                 sent.push((attempt, self.send(node, ClientMessage::Call(grant, Box::new(call)))));
             }

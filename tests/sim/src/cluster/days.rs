@@ -256,10 +256,7 @@ impl Sim {
         request: DataRequest,
         wait: Duration,
     ) -> Option<Result<ClientResponse, RequestError>> {
-        let call = ClientCall {
-            deadline_ms: wait.as_millis() as u32,
-            request: ClientRequest::Data(request),
-        };
+        let call = ClientCall::new(wait.as_millis() as u32, ClientRequest::Data(request));
         let Ending::Response(response) =
             self.attempt(node, ClientMessage::Call(grant, Box::new(call)), wait)?
         else {

@@ -373,7 +373,7 @@ impl Application<'_> {
     }
 
     fn call(&mut self, grant: SessionGrant, request: ClientRequest, awaited: Awaited) {
-        let call = ClientCall { deadline_ms: self.deadline.as_millis() as u32, request };
+        let call = ClientCall::new(self.deadline.as_millis() as u32, request);
         self.post(ClientMessage::Call(grant, Box::new(call)), awaited);
     }
 

@@ -133,8 +133,7 @@ impl NumberedClients {
         });
         let request =
             ClientRequest::Data(DataRequest::Numbered { operate, number, is_exact: false });
-        let call =
-            Box::new(ClientCall { deadline_ms: world.dice.pick(&[400, 1_500, 4_000]), request });
+        let call = Box::new(ClientCall::new(world.dice.pick(&[400, 1_500, 4_000]), request));
 
         let attempt = FIRST_ATTEMPT + self.attempts.len() as u64;
         let node = world.dice.index(world.nodes());

@@ -116,7 +116,7 @@ impl Sim {
             && let Some(grant) = self.world.grant_session(self.scenario.clients, node)
         {
             let request = ClientRequest::Cluster(ClusterRequest::ChangeLayout(change));
-            let call = ClientCall { deadline_ms: DEADLINE.as_millis() as u32, request };
+            let call = ClientCall::new(DEADLINE.as_millis() as u32, request);
             self.send(node, ClientMessage::Call(grant, Box::new(call)));
         }
     }

@@ -132,7 +132,7 @@ impl Teams {
         deadline: Duration,
     ) -> u64 {
         self.last_number += 1;
-        let call = Box::new(ClientCall { deadline_ms: deadline.as_millis() as u32, request });
+        let call = Box::new(ClientCall::new(deadline.as_millis() as u32, request));
         self.sim.world.send_request(
             user,
             node,

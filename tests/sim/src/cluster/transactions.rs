@@ -198,7 +198,7 @@ impl TransactingClients<'_> {
         };
         let id = TurnId(self.sim.world.dice.number());
         let turn = TurnRequest { id, places: self.log.places.to_vec(), command: TurnCommand::Take };
-        let call = ClientCall { deadline_ms: 1_000, request: ClientRequest::Turn(Box::new(turn)) };
+        let call = ClientCall::new(1_000, ClientRequest::Turn(Box::new(turn)));
         self.sim.send(node, ClientMessage::Call(grant, Box::new(call)));
     }
 
@@ -336,10 +336,7 @@ impl TransactingClients<'_> {
             } else {
                 DEADLINE
             };
-            let message = ClientCall {
-                deadline_ms: deadline.as_millis() as u32,
-                request: self.log.attempt(call),
-            };
+            let message = ClientCall::new(deadline.as_millis() as u32, self.log.attempt(call));
             self.in_flight
                 .insert(self.sim.send(node, ClientMessage::Call(grant, Box::new(message))), call);
         }

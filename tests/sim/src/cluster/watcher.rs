@@ -62,7 +62,7 @@ impl Watcher {
             None => ClientMessage::Hello,
             Some(grant) => {
                 let request = ClientRequest::Data(self.watching.request());
-                ClientMessage::Call(grant, Box::new(ClientCall { deadline_ms, request }))
+                ClientMessage::Call(grant, Box::new(ClientCall::new(deadline_ms, request)))
             }
         };
         let stays = std::mem::take(&mut self.is_served) && world.dice.index(100) >= self.home.1;

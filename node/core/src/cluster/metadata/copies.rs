@@ -99,8 +99,7 @@ impl Copies {
         if encoded.schema.fingerprint != self.encoded.schema.fingerprint || active != self.active {
             self.keyspaces = durable.keyspaces();
             self.hidden = durable.keyspaces.ids_where(|record| record.dropped().is_some());
-            self.renamed =
-                durable.keyspaces.ids_where(|record| *record.name() != record.created_name);
+            self.renamed = durable.keyspaces.ids_where(|record| record.is_renamed());
             self.indexes = durable
                 .keyspaces
                 .records

@@ -76,6 +76,10 @@ impl KeyspaceRecord {
         }
     }
 
+    pub(super) fn is_renamed(&self) -> bool {
+        *self.name() != self.created_name
+    }
+
     pub(super) fn info(&self, id: KeyspaceId, intent: &Intent) -> KeyspaceInfo {
         let spec =
             self.created_as.changed(self.quorum.val, self.ttl_s.val).unwrap_or(self.created_as);
@@ -84,6 +88,7 @@ impl KeyspaceRecord {
             name: self.name().clone(),
             spec: KeyspaceSpec { level: self.level.val, ..spec },
             area: intent.area(spec.class.area).cloned(),
+            is_renamed: self.is_renamed(),
         }
     }
 

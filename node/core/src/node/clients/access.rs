@@ -12,7 +12,8 @@ use std::sync::Arc;
 use shoal_protocol::access::{Credential, Right, Rights};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{
-    AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo, KeyspaceRequest,
+    AccessRequest, ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo,
+    KeyspaceRequest,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
@@ -283,16 +284,15 @@ impl Node {
         &self,
         now: Now,
         principal: &Principal,
-        request: &ClientRequest,
+        call: &ClientCall,
     ) -> Result<(), RequestError> {
         self.check_proof(now, principal)?;
-        principal.check_rights(request)?;
+        principal.check_rights(&call.request)?;
 
         // A client that has missed a drop still has the id, which is valid again after an undrop.
-        // If the keyspace now has a name for which the client has no right, `forbidden` would last
-        // for ever. This error makes it look up the name that it knows.
+        // But it means the name, so this error makes it look that up again.
         for info in self.cluster.metadata.renamed_keyspaces() {
-            if has_keyspace_id(request, |id| id == info.id) && !principal.rights.reach(&info.name) {
+            if call.expects_original_name && has_keyspace_id(&call.request, |id| id == info.id) {
                 return Err(RequestError::KeyspaceGone { id: info.id });
             }
         }

@@ -143,10 +143,7 @@ mod tests {
                     principal: Arc::clone(&principal),
                     ..Caller::operator(Actor::session(30_000, 1))
                 };
-                let call = ClientCall {
-                    deadline_ms: 100,
-                    request: ClientRequest::Cluster(request.clone()),
-                };
+                let call = ClientCall::new(100, ClientRequest::Cluster(request.clone()));
                 let input = Input::ClientCall {
                     connection: ConnectionId(1),
                     request: RequestId(number),

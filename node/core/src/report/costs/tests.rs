@@ -12,7 +12,7 @@ use super::*;
 fn note(costs: &mut RequestCosts, now: Instant, field: &str, took_ms: u64) {
     let name = KeyspaceName::new("app").unwrap();
     let spec = KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::Consistent);
-    let info = KeyspaceInfo { id: KeyspaceId(1), name, spec, area: None };
+    let info = KeyspaceInfo { id: KeyspaceId(1), name, spec, area: None, is_renamed: false };
     let find = Find {
         scan: Scan::new(info.id, ScanScope::Collection(format!("user:{took_ms}").into()), 10),
         query: QueryForm::parse(&format!(r#"{{"where": {{"{field}": 1}}}}"#)).unwrap().query,

@@ -80,7 +80,7 @@ fn a_dropped_keyspace_comes_back_with_its_indexes_and_quotas_and_the_audit_log_t
 async fn a_client_that_has_missed_the_drop_follows_its_name_and_not_the_renamed_keyspace() {
     let servers = start(1);
     let ok = |line: &str| run(&servers, line).ok();
-    let token = ok("token create service --grant write:app");
+    let token = ok("token create service --grant write:*");
     let client =
         Client::builder().access_token(token.trim()).connect(servers.url(0)).await.unwrap();
     let notes = client.documents::<Value>("app/notes").await.unwrap();
@@ -90,6 +90,13 @@ async fn a_client_that_has_missed_the_drop_follows_its_name_and_not_the_renamed_
     ok("keyspace undrop app --as old");
     notes.put("1", &json!({ "text": "new" })).await.unwrap();
     assert_eq!([ok("count app/notes"), ok("count old/notes")], ["1\n", "0\n"]);
+
+    // The new name works as any other.
+    ok("backup init backups");
+    ok("backup create backups");
+    let old_notes = client.documents::<Value>("old/notes").await.unwrap();
+    old_notes.put("1", &json!({ "text": "old" })).await.unwrap();
+    assert_eq!(ok("count old/notes"), "1\n");
 }
 
 #[test]

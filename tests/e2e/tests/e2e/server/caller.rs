@@ -228,7 +228,7 @@ impl Caller {
     ) -> Result<(), Option<ApplicationClose>> {
         self.requests_count += 1;
         let mut out = BytesMut::new();
-        let call = ClientCall { deadline_ms: 5_000, request };
+        let call = ClientCall::new(5_000, request);
         write_frame(&mut out, FrameKind::Request, RequestId(self.requests_count), |out| {
             codec::encode_to(&call, out)
         });
@@ -243,18 +243,14 @@ impl Caller {
     }
 
     pub(super) async fn send_request(&mut self, request: u64, body: ClientRequest) {
-        self.say(FrameKind::Request, request, &ClientCall { deadline_ms: 5_000, request: body })
-            .await;
+        self.say(FrameKind::Request, request, &ClientCall::new(5_000, body)).await;
     }
 
     /// Sends several requests for the status in one write, so that the node reads all of them at
     /// once.
     pub(super) async fn send_at_once(&mut self, requests: &[u64]) {
         let mut out = BytesMut::new();
-        let call = ClientCall {
-            deadline_ms: 5_000,
-            request: ClientRequest::Cluster(ClusterRequest::Status),
-        };
+        let call = ClientCall::new(5_000, ClientRequest::Cluster(ClusterRequest::Status));
         for request in requests {
             write_frame(&mut out, FrameKind::Request, RequestId(*request), |out| {
                 codec::encode_to(&call, out)

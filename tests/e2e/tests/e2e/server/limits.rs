@@ -172,12 +172,12 @@ async fn above_the_memory_limit_requests_are_overloaded_but_the_status_is_availa
         BatchItem::Get(Get { place, r: None, min_ctx: None, level: None });
         BATCH_COUNT_MAX + 1
     ];
-    let large = ClientCall { deadline_ms: 60_000, request: ClientRequest::Batch(items) };
+    let large = ClientCall::new(60_000, ClientRequest::Batch(items));
     one.say(FrameKind::Request, 1, &large).await;
     assert!(matches!(one.response().await, (1, Err(RequestError::Limit { .. }))));
 
     // This request stays unfinished and takes memory from all others.
-    one.say(FrameKind::Request, 2, &ClientCall { deadline_ms: 60_000, request: creation() }).await;
+    one.say(FrameKind::Request, 2, &ClientCall::new(60_000, creation())).await;
     one.status().await;
     other.say(FrameKind::Request, 1, &large).await;
     assert!(matches!(
@@ -206,7 +206,7 @@ async fn above_the_request_limit_requests_are_overloaded() {
     let address = node.facts().local_address;
     let mut one = Caller::client(address).await;
     let mut other = Caller::client(address).await;
-    one.say(FrameKind::Request, 1, &ClientCall { deadline_ms: 60_000, request: creation() }).await;
+    one.say(FrameKind::Request, 1, &ClientCall::new(60_000, creation())).await;
     one.status().await;
     other.send_request(1, ClientRequest::Keyspace(KeyspaceRequest::List)).await;
     let response = other.response().await;

@@ -205,10 +205,8 @@ impl Driver {
         task.round += 1;
         task.began.get_or_insert(world.now);
 
-        let call = ClientCall {
-            deadline_ms: task.load.deadline_ms,
-            request: self.dataset.request(task.kind, &occasion),
-        };
+        let call =
+            ClientCall::new(task.load.deadline_ms, self.dataset.request(task.kind, &occasion));
         let node = number % task.load.nodes_count;
         let attempt = (number as u64) << 32 | self.attempts_count;
         world.send_request(

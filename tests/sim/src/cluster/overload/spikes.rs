@@ -164,10 +164,8 @@ impl RetryingClients {
                 cursor: None,
             };
             let request = self.driver.dataset.request(self.spike.kind, &occasion);
-            let message = ClientMessage::Call(
-                self.session,
-                Box::new(ClientCall { deadline_ms: DEADLINE_MS, request }),
-            );
+            let message =
+                ClientMessage::Call(self.session, Box::new(ClientCall::new(DEADLINE_MS, request)));
             world.send_request(client, task % NODES_COUNT, self.attempts_count, message);
         }
         for node in 0..NODES_COUNT {

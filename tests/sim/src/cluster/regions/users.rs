@@ -220,7 +220,7 @@ impl Users<'_> {
 
     fn send(&mut self, call: Call, awaited: Awaited) {
         let request = ClientRequest::Data(call.request.clone());
-        let message = Box::new(ClientCall { deadline_ms: DEADLINE.as_millis() as u32, request });
+        let message = Box::new(ClientCall::new(DEADLINE.as_millis() as u32, request));
         let attempt = self.sim.send(call.node, ClientMessage::Call(call.grant, message));
         self.records.in_flight.insert(attempt, (call, awaited));
     }

@@ -16,7 +16,7 @@ impl Stage {
     pub fn send_in_background(&mut self, node: usize, request: ClientRequest) -> u64 {
         let grant =
             self.0.grant(node, DEADLINE).and_then(Result::ok).expect("the node grants a session");
-        let call = ClientCall { deadline_ms: DEADLINE.as_millis() as u32, request };
+        let call = ClientCall::new(DEADLINE.as_millis() as u32, request);
         self.0.send(node, ClientMessage::Call(grant, Box::new(call)))
     }
 

@@ -51,8 +51,7 @@ impl World {
             BatchItem::Get(Get { place: place(number), r: None, min_ctx: None, level: None })
         });
         let deadline_ms = self.dice.pick(&[2, 20, 2_000]);
-        let call =
-            Box::new(ClientCall { deadline_ms, request: ClientRequest::Batch(reads.collect()) });
+        let call = Box::new(ClientCall::new(deadline_ms, ClientRequest::Batch(reads.collect())));
         let attempt = self.trace.events();
         self.deliver_client_message(MessageToNode {
             client: NEIGHBOUR,

@@ -245,7 +245,7 @@ async fn connect(server: &RunningServer) -> (Caller, Caller) {
 /// Returns whether the encoded response to the request contains the hidden text, and whether it
 /// contains the own value.
 async fn shows(caller: &mut Caller, request: ClientRequest) -> (bool, bool) {
-    caller.say(FrameKind::Request, 1, &ClientCall { deadline_ms: 5_000, request }).await;
+    caller.say(FrameKind::Request, 1, &ClientCall::new(5_000, request)).await;
     let response = caller.frame().await.body;
     let contains = |text: &str| response.windows(text.len()).any(|part| part == text.as_bytes());
     (contains(HIDDEN), contains(OWN_VALUE))

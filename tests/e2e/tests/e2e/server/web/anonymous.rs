@@ -180,13 +180,7 @@ async fn a_changed_policy_reaches_open_connections_and_watches() {
     let (_, Ok(ClientResponse::Changes(changes))) = watcher.response().await else {
         panic!("the watch is refused")
     };
-    watcher
-        .say(
-            FrameKind::Request,
-            2,
-            &ClientCall { deadline_ms: 120_000, request: watch(changes.cursor) },
-        )
-        .await;
+    watcher.say(FrameKind::Request, 2, &ClientCall::new(120_000, watch(changes.cursor))).await;
 
     site.publish(&["read:app/blog"]).await;
     let mut operator = Caller::with_token(site.address, secret(1).operator_token()).await;

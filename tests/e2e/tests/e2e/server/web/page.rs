@@ -84,7 +84,7 @@ impl Page {
         request: ClientRequest,
     ) -> Result<ClientResponse, RequestError> {
         self.requests_count += 1;
-        let call = ClientCall { deadline_ms: 5_000, request };
+        let call = ClientCall::new(5_000, request);
         self.stream
             .write_all(&frame(FrameKind::Request, self.requests_count, &call))
             .await
@@ -122,7 +122,7 @@ pub(super) fn status_frame(request: u64) -> BytesMut {
     frame(
         FrameKind::Request,
         request,
-        &ClientCall { deadline_ms: 5_000, request: ClientRequest::Cluster(ClusterRequest::Status) },
+        &ClientCall::new(5_000, ClientRequest::Cluster(ClusterRequest::Status)),
     )
 }
 
