@@ -13,6 +13,7 @@ from confined import ConfinedServers
 from measuring import postgres
 from servers import fail, table
 
+AS_DOCUMENTS = ("--key", "_key", "--collection", "orders", "--documents")
 JOBS = 8
 MEMORY_BYTES = 4 << 30
 
@@ -20,10 +21,7 @@ MEMORY_BYTES = 4 << 30
 def bulk(binary, records=200_000):
     with tempfile.TemporaryDirectory(prefix="shoal-bulk-") as directory:
         directory = pathlib.Path(directory)
-        rows = directory / "orders.ndjson"
-        with rows.open("w") as file:
-            for number in range(records):
-                file.write(f'{{"_key":"{orders.key(number)}",{orders.order(number)[1:]}\n')
+        rows = write_orders(directory, records)
 
         costs = {}
         with ConfinedServers(binary, directory / "cluster", MEMORY_BYTES) as servers:
@@ -48,9 +46,36 @@ def bulk(binary, records=200_000):
     table(["", "SERVERS µs", "COMMAND µs", "/ REFILLS", "/ COPY", "BUSIEST THREAD"], lines)
 
 
+def disk(binary, against=None, records=50_000):
+    programs = {"this": binary, "other": against or fail("disk needs --against PROGRAM")}
+    sizes = {}
+    with tempfile.TemporaryDirectory(prefix="shoal-disk-") as directory:
+        directory = pathlib.Path(directory)
+        rows = write_orders(directory, records)
+        for name, program in programs.items():
+            with ConfinedServers(program, directory / name, MEMORY_BYTES) as servers:
+                servers.start_all()
+                servers.wait_until_ready()
+                servers.must("keyspace", "create", "shop", "--conflict", "lww")
+                servers.must("import", "shop", rows, *AS_DOCUMENTS)
+                wait_until_flushed(servers)
+                sizes[name] = servers.metric(0, "rows_bytes") / records
+
+    lines = [[name, f"{size:.0f}", f"{size / sizes['other']:.3f}"] for name, size in sizes.items()]
+    table(["BUILD", "BYTES OF A ROW", "/ OTHER"], lines)
+
+
+def write_orders(directory, records):
+    path = directory / "orders.ndjson"
+    with path.open("w") as file:
+        for number in range(records):
+            file.write(f'{{"_key":"{orders.key(number)}",{orders.order(number)[1:]}\n')
+    return path
+
+
 def commands(servers, rows, records):
     """Measures each command, and leaves only the restored keyspace."""
-    source = [rows, "--key", "_key", "--collection", "orders", "--documents"]
+    source = [rows, *AS_DOCUMENTS]
     costs = {}
 
     servers.must("keyspace", "create", "existing", "--conflict", "lww")
