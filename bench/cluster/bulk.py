@@ -89,7 +89,7 @@ def commands(servers, rows, records):
     drop(servers, "shop")
 
     costs["restore"] = measure(servers, "restore", "backups", "--jobs", JOBS)
-    if servers.must("count", "shop/orders")["count"] != records:
+    if servers.must("count", "shop/orders")["rows"] != records:
         fail("the restore lacks records")
     return costs
 
