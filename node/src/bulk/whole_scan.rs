@@ -92,9 +92,12 @@ impl WholeScan {
 
     /// Decodes the rows to save, one at a time.
     pub(crate) fn saved(&self, rows: Vec<EncodedRow>) -> impl Iterator<Item = Result<Row, Error>> {
-        rows.into_iter()
-            .filter_map(|row| self.scan.decode(row))
-            .filter(|row| row.as_ref().map_or(true, is_saved))
+        saved_rows(&self.scan, rows)
+    }
+
+    /// Returns what `saved_rows` needs to decode the rows on another thread.
+    pub(crate) fn decoder(&self) -> Scan {
+        self.scan.clone()
     }
 
     /// Makes a page the last one, if the rest of the partition is newer than the scan.
@@ -129,6 +132,16 @@ impl WholeScan {
         }
         Ok(())
     }
+}
+
+/// Decodes those rows of a scan that are to be saved, one at a time.
+pub(crate) fn saved_rows(
+    scan: &Scan,
+    rows: Vec<EncodedRow>,
+) -> impl Iterator<Item = Result<Row, Error>> {
+    rows.into_iter()
+        .filter_map(|row| scan.decode(row))
+        .filter(|row| row.as_ref().map_or(true, is_saved))
 }
 
 /// Returns a collection and a key above which a reverse scan has found no row.

@@ -4,10 +4,12 @@
 //! says how far the backup has followed the feed of each replica. A *pinned* read includes every
 //! replica of the position, so it sees all writes that their feeds have listed.
 //!
-//! Source: docs/design/backups.md. Bound: memory holds one frame of lines, and `KEYS_BYTES_MAX` of
-//! changed keys.
+//! Source: docs/design/backups.md. Bound: memory holds two frames for each job, and
+//! `KEYS_BYTES_MAX` of changed keys.
 //! Invariant: each replica in a stored position took part in all reads before it. A replica that
 //! fails is dropped from the position, and only a scan of the whole partition adds one.
+
+mod frames;
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -25,7 +27,8 @@ use shoal_protocol::id::NodeId;
 use shoal_server::json::record;
 use tokio::sync::{Mutex, Semaphore};
 
-use super::writer::{BackupWriter, PartitionProgress, RunKind, compress};
+use self::frames::FrameQueue;
+use super::writer::{BackupWriter, PartitionProgress, RunKind};
 use crate::bulk::import::is_transient;
 use crate::bulk::whole_scan::{WholeScan, is_saved, name_of};
 use crate::cluster::locate::replicas_max;
@@ -48,13 +51,17 @@ pub(super) struct KeyspaceBackup {
 
 /// Bounds the load of the last passes, which work on more partitions than `--jobs`.
 pub(super) struct ReadLimits {
+    jobs: usize,
     scans: Semaphore,
     keys: Semaphore,
+    encoders: Arc<Semaphore>,
 }
 
 impl ReadLimits {
     pub(super) fn new(jobs: usize) -> Self {
         Self {
+            jobs,
+            encoders: Arc::new(Semaphore::new(jobs)),
             scans: Semaphore::new(jobs),
             keys: Semaphore::new(SHARED_READS_MIN.max(jobs * READS_MAX)),
         }
@@ -125,6 +132,11 @@ impl PartitionBackup<'_> {
         let mut compared_at = self.position.clone();
         let mut pages_count = 0_u64;
         let mut rows_count = 0;
+        let ReadLimits { jobs, encoders, .. } = &self.shared.limits;
+        let mut frames = FrameQueue::new(Arc::clone(encoders), *jobs);
+        // The rows of the next frame.
+        let mut rows = Vec::new();
+        let mut rows_bytes = 0;
         loop {
             let page = match scan.page().await {
                 Ok(page) => page,
@@ -141,16 +153,24 @@ impl PartitionBackup<'_> {
             self.progress
                 .left_out
                 .extend(page.left_out.map(|(collection, key)| name_of(&collection, &key)));
-            for row in scan.saved(page.rows) {
-                self.add(lines_of(row?)?);
-            }
+            rows_bytes +=
+                page.rows.iter().map(|row| row.key.len() + row.object.len()).sum::<usize>();
+            rows.extend(page.rows);
 
-            if cursor.is_none() || self.lines.len() >= self.shared.frame_bytes {
-                self.progress.cursor = cursor.as_ref().map(Cursor::to_string);
-                self.flush(self.position.to_string()).await?;
+            if cursor.is_none() || rows_bytes * LINE_EXPANSION >= self.shared.frame_bytes {
+                let progress = PartitionProgress {
+                    position: self.position.to_string(),
+                    cursor: cursor.as_ref().map(Cursor::to_string),
+                    ..take(&mut self.progress)
+                };
+                frames.push(scan.decoder(), take(&mut rows), progress).await;
+                rows_bytes = 0;
+            }
+            while let Some(progress) = frames.pop_ready().await? {
+                self.store(progress).await?;
             }
             if cursor.is_none() {
-                return Ok(());
+                break;
             }
 
             // A listing makes the replicas read all rows twice, so it is only for writers that
@@ -163,6 +183,11 @@ impl PartitionBackup<'_> {
                 compared_at = present;
             }
         }
+
+        while let Some(progress) = frames.pop().await? {
+            self.store(progress).await?;
+        }
+        Ok(())
     }
 
     fn scan_from(&self, cursor: Option<Cursor>) -> WholeScan {
@@ -335,10 +360,11 @@ impl PartitionBackup<'_> {
     async fn flush(&mut self, position: String) -> Result<(), Failure> {
         let lines = take(&mut self.lines);
         let mut progress = PartitionProgress { position, ..take(&mut self.progress) };
-        progress.counts.bytes = lines.len() as u64;
-        if !lines.is_empty() {
-            progress.frame = compress(&lines)?;
-        }
+        progress.set_frame(&lines)?;
+        self.store(progress).await
+    }
+
+    async fn store(&self, progress: PartitionProgress) -> Result<(), Failure> {
         self.shared.bar.inc(progress.counts.bytes);
         self.shared.writer.lock().await.add(self.index, progress).await
     }
@@ -392,6 +418,8 @@ const SHARED_READS_MIN: usize = 1_024;
 /// Rows of a page: as many as a coordinator asks of a replica at a time, or fewer for small frames.
 const PAGE_ROWS_MAX: u32 = 2_000;
 const ROW_BYTES_MIN: usize = 100;
+/// About how many bytes of lines one byte of a row makes.
+const LINE_EXPANSION: usize = 2;
 /// Pages between two comparisons of the scan's speed with that of the writers.
 const COMPARED_PAGES: u64 = 32;
 /// The longest time without progress. It allows for `PINNED_FAILURES_MAX` requests that run into

@@ -74,6 +74,17 @@ pub(super) enum RunKind {
     Continued,
 }
 
+impl PartitionProgress {
+    /// Compresses these lines into the frame.
+    pub(super) fn set_frame(&mut self, lines: &[u8]) -> Result<(), Failure> {
+        self.counts.bytes = lines.len() as u64;
+        if !lines.is_empty() {
+            self.frame = compress(lines)?;
+        }
+        Ok(())
+    }
+}
+
 impl BackupWriter {
     pub(super) async fn begin(
         repository: &Repository,
