@@ -115,7 +115,9 @@ def conjunction(where: Json) -> str:
             conditions.append(f"EXISTS (SELECT 1 {reached(path)}) = {tests['exists']}")
         if "ne" in tests:
             conditions.append(f"NOT EXISTS (SELECT 1 {terms(path, {'eq': tests['ne']})})")
-        if tests.keys() - {"exists", "ne"}:
+        for required in tests.get("all", []):
+            conditions.append(f"EXISTS (SELECT 1 {terms(path, {'eq': required})})")
+        if tests.keys() - {"exists", "ne", "all"}:
             conditions.append(f"EXISTS (SELECT 1 {terms(path, tests)})")
     return " AND ".join(conditions)
 
@@ -163,6 +165,8 @@ def terms(path: str, tests: Json) -> str:
             )
         elif operator == "prefix":
             conditions.append(f"kind = 4 AND instr(term, {quoted(operand)}) = 1")
+        elif operator == "contains":
+            conditions.append(f"kind = 4 AND instr(term, {quoted(operand)}) > 0")
     return " AND ".join(conditions)
 
 
@@ -318,6 +322,7 @@ class Dataset:
             {"eq": own},
             {"ne": others[0]},
             {"in": [own, *others]},
+            {"all": [own, self.term(key, path), *others[: choice([0, 0, 1])]]},
             {"exists": chance() < 0.7},
             lower,
             upper,
@@ -325,6 +330,7 @@ class Dataset:
         ]
         if isinstance(own, str):
             tests.append({"prefix": own[: choice([0, 1, 3, 130])]})
+            tests.append({"contains": own[choice([0, 1, 4]) :][: choice([0, 2, 5])]})
         return own if chance() < 0.15 else choice(tests) | (choice(tests) if chance() < 0.2 else {})
 
 

@@ -24,6 +24,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 pub use aggregate::{AGGREGATES_MAX, Aggregate, AggregateFunction, SUM_DIGITS_MAX, Subtotals};
+pub(crate) use aggregate::{SUMMAND_DIGITS_MAX, is_summable};
 pub use field::{INDEX_TERMS_MAX, IndexTerms};
 pub use form::{QUERY_BYTES_MAX, QueryForm};
 pub use number::Number;
@@ -67,8 +68,8 @@ pub struct Predicate {
     pub test: Test,
 }
 
-/// An operator with its operand. All except `Ne` and `Exists` are *comparisons*, which a single
-/// term must meet.
+/// An operator with its operand. All except `Ne`, `All` and `Exists` are *comparisons*, which a
+/// single term must meet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Test {
     /// The term equals this one.
@@ -89,6 +90,10 @@ pub enum Test {
     In(BTreeSet<Term>),
     /// Whether the field is there, with or without terms.
     Exists(bool),
+    /// Each of these, which are 1 to `CHOICES_MAX`, is a term of the field.
+    All(BTreeSet<Term>),
+    /// The term is a text that has this one somewhere, byte for byte. No index serves this.
+    Contains(String),
 }
 
 /// Why a query is invalid. Nothing was read.
@@ -134,8 +139,7 @@ impl Query {
 
     fn check_or(&self) -> Result<(), QueryError> {
         let all = || self.or.iter().flatten();
-        let values_count =
-            |each: &Predicate| if let Test::In(choices) = &each.test { choices.len() } else { 1 };
+        let values_count = |each: &Predicate| each.test.listed_terms().map_or(1, BTreeSet::len);
         if all().count() > OR_CONDITIONS_MAX || all().map(values_count).sum::<usize>() > CHOICES_MAX
         {
             let reason = format!(
@@ -197,8 +201,8 @@ impl Query {
     }
 
     /// Returns the paths of the indexes that serve the query best. Usually that is one index: the
-    /// fields with `eq` or `in`, then the order field. If only the branches of `or` have such
-    /// fields, each branch needs its own.
+    /// fields with `eq`, `in` or `all`, then the order field. If only the branches of `or` have
+    /// such fields, each branch needs its own.
     #[must_use]
     pub fn best_indexes(&self) -> Vec<Vec<FieldPath>> {
         let common = self.best_index();
@@ -230,7 +234,9 @@ impl Query {
         let mut paths = Vec::new();
         let mut combinations_count = order.map_or(1, |path| self.ranges(path).len().max(1));
         for path in self.paths().filter(|path| !path.is_key() && order != Some(*path)) {
-            let is_listed = self.tests(path).any(|test| matches!(test, Test::Eq(_) | Test::In(_)));
+            let is_listed = self
+                .tests(path)
+                .any(|test| matches!(test, Test::Eq(_) | Test::In(_) | Test::All(_)));
             let with_path = combinations_count * self.ranges(path).len();
             if is_listed && with_path <= COMBINATIONS_MAX && paths.len() + 1 < INDEX_PATHS_MAX {
                 paths.push(path.clone());
@@ -358,11 +364,14 @@ impl<'a> Conjunction<'a> {
         let mut position = TermKey::NONE;
         for path in self.paths() {
             // A field can have several terms. Find the first one, in the order of the results, that
-            // meets all comparisons. `Ne` and `Exists` concern the field as a whole.
+            // meets all comparisons. The other tests concern the field as a whole.
             let tests: Vec<&Test> = self.tests(path).collect();
             let mut first = None::<Term>;
             let mut is_excluded = false;
+            let mut missing: BTreeSet<&Term> =
+                tests.iter().flat_map(|test| test.required_terms()).collect();
             let exists = source.each_term(path, &mut |term| {
+                missing.remove(&term);
                 is_excluded |=
                     tests.iter().any(|test| matches!(test, Test::Ne(other) if *other == term));
                 let is_earlier = first.as_ref().is_none_or(|first| (term < *first) != self.reverse);
@@ -372,7 +381,8 @@ impl<'a> Conjunction<'a> {
             });
 
             let lacks_term = first.is_none() && tests.iter().any(|test| test.is_comparison());
-            if is_excluded || lacks_term || tests.contains(&&Test::Exists(!exists)) {
+            let is_unmet = is_excluded || lacks_term || !missing.is_empty();
+            if is_unmet || tests.contains(&&Test::Exists(!exists)) {
                 return None;
             }
             if self.order == Some(path) {
@@ -388,7 +398,19 @@ impl Test {
     #[must_use]
     pub fn admits_key(&self, key: &[u8]) -> bool {
         let term = Term::Text(String::from_utf8_lossy(key).into_owned());
-        self.admits(&term) && *self != Self::Exists(false) && *self != Self::Ne(term)
+        let has_all = self.required_terms().all(|required| *required == term);
+        has_all && self.admits(&term) && *self != Self::Exists(false) && *self != Self::Ne(term)
+    }
+
+    /// Returns the operand of `in` or `all`.
+    const fn listed_terms(&self) -> Option<&BTreeSet<Term>> {
+        if let Self::In(terms) | Self::All(terms) = self { Some(terms) } else { None }
+    }
+
+    /// Returns the terms of `all`; none for other tests.
+    fn required_terms(&self) -> impl Iterator<Item = &Term> {
+        let terms = if let Self::All(terms) = self { Some(terms) } else { None };
+        terms.into_iter().flatten()
     }
 
     /// Returns whether a term meets this test, if it is a comparison. The others admit every term.
@@ -401,12 +423,13 @@ impl Test {
             Self::Ge(bound) => term.tag() == bound.tag() && term >= bound,
             Self::Prefix(prefix) => matches!(term, Term::Text(text) if text.starts_with(prefix)),
             Self::In(choices) => choices.contains(term),
-            Self::Ne(_) | Self::Exists(_) => true,
+            Self::Contains(part) => matches!(term, Term::Text(text) if text.contains(part)),
+            Self::Ne(_) | Self::All(_) | Self::Exists(_) => true,
         }
     }
 
     const fn is_comparison(&self) -> bool {
-        !matches!(self, Self::Ne(_) | Self::Exists(_))
+        !matches!(self, Self::Ne(_) | Self::All(_) | Self::Exists(_))
     }
 
     const fn is_range(&self) -> bool {
@@ -428,11 +451,14 @@ impl Test {
             | Self::Le(term)
             | Self::Gt(term)
             | Self::Ge(term) => checked_bytes(term)?,
-            Self::Prefix(prefix) => prefix.len(),
-            Self::In(choices) if choices.len() > CHOICES_MAX => {
+            Self::Prefix(text) | Self::Contains(text) => text.len(),
+            Self::All(terms) if terms.is_empty() => {
+                return Err("no value; list at least one, or leave the condition out".into());
+            }
+            Self::In(choices) | Self::All(choices) if choices.len() > CHOICES_MAX => {
                 return Err(format!("too many values; ask for at most {CHOICES_MAX} in one query"));
             }
-            Self::In(choices) => choices
+            Self::In(choices) | Self::All(choices) => choices
                 .iter()
                 .try_fold(0, |most, term| checked_bytes(term).map(|bytes| bytes.max(most)))?,
             Self::Exists(_) => 0,
@@ -470,7 +496,8 @@ impl From<QueryError> for RequestError {
 pub const CONDITIONS_MAX: usize = 16;
 /// Most conditions in all branches of an `or`.
 pub const OR_CONDITIONS_MAX: usize = 32;
-/// Most values of an `in`, and of all branches of an `or`. Each is a range of its own in an index.
+/// Most values of an `in` or `all`, and of all branches of an `or`. Each is a range of its own in
+/// an index.
 pub const CHOICES_MAX: usize = 100;
 /// Most indexes that are suggested for the branches of one query: half of those that a keyspace may
 /// have.

@@ -98,7 +98,8 @@ class Queries:
 
         `where` has up to 16 conditions, such as
         `{"done": False, "due": {"ge": 1, "lt": 20}, "customer.city": {"in": ["Oslo"]}}`. The
-        operators are `eq`, `ne`, `lt`, `le`, `gt`, `ge`, `prefix`, `in` and `exists`. `order` is a
+        operators are `eq`, `ne`, `lt`, `le`, `gt`, `ge`, `prefix`, `contains`, `in`, `all` and
+        `exists`. `order` is a
         path; rows without it are left out. Its default is the only path with a range condition, or
         else the key. The other arguments are those of `scan`.
 

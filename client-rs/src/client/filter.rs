@@ -96,6 +96,22 @@ macro_rules! conditions {
             self.test(path, terms.map(::shoal_protocol::query::Test::In))
         }
 
+        /// Requires that the field is an array or a set with each of 1 to 100 values: the operator
+        /// `all`. An index of the field serves it.
+        #[must_use]
+        pub fn has_all(self, path: &str, values: impl IntoIterator<Item = impl Serialize>) -> Self {
+            let terms = values.into_iter().map(|value| $crate::client::filter::operand(&value));
+            let terms: Result<_, _> = terms.collect();
+            self.test(path, terms.map(::shoal_protocol::query::Test::All))
+        }
+
+        /// Requires that the field is a text with `part` in it, in the same case. No index serves
+        /// this.
+        #[must_use]
+        pub fn contains(self, path: &str, part: impl Into<String>) -> Self {
+            self.test(path, Ok(::shoal_protocol::query::Test::Contains(part.into())))
+        }
+
         /// Requires that the field is present, even as `null`; or with `false`, that it is missing.
         #[must_use]
         pub fn exists(self, path: &str, exists: bool) -> Self {

@@ -10,9 +10,9 @@ use crate::terminal::failure::Failure;
 /// Conditions on fields.
 #[derive(Debug, clap::Args)]
 pub(crate) struct FilterArgs {
-    /// A condition: a field, one of = != < <= > >= ^= (prefix), and a value, as in 'due<20' or
-    /// customer.city=Turin. Or JSON, as in '{"city":{"in":["a","b"]},"note":{"exists":false}}'. Can
-    /// be repeated; all must hold.
+    /// A condition: a field, one of = != < <= > >= ^= (prefix) *= (contains), and a value, as in
+    /// 'due<20' or customer.city=Turin. Or JSON, as in
+    /// '{"tags":{"all":["a","b"]},"note":{"exists":false}}'. Can be repeated; all must hold.
     #[arg(long = "where", value_name = "CONDITION")]
     conditions: Vec<String>,
     /// A branch of an `or`, written as for --where. Repeat it; at least one must hold, and so must
@@ -48,8 +48,12 @@ fn as_json(text: &str) -> Result<String, &'static str> {
     if text.starts_with('{') {
         return Ok(text.to_owned());
     }
-    let (path, rest) = text.split_at(text.find(SIGNS).ok_or(NO_OPERATOR)?);
-    let value = rest.trim_start_matches(SIGNS);
+    let first_sign = text.find(SIGNS).ok_or(NO_OPERATOR)?;
+    // `*` is no sign by itself, because values can begin with it.
+    let before = &text[..first_sign];
+    let path = before.strip_suffix('*').unwrap_or(before);
+    let rest = &text[path.len()..];
+    let value = text[first_sign..].trim_start_matches(SIGNS);
     let operator = match &rest[..rest.len() - value.len()] {
         "=" | "==" => "eq",
         "!=" => "ne",
@@ -58,13 +62,14 @@ fn as_json(text: &str) -> Result<String, &'static str> {
         ">" => "gt",
         ">=" => "ge",
         "^=" => "prefix",
-        _ => return Err("unknown operator; use = != < <= > >= or ^= (prefix)"),
+        "*=" => "contains",
+        _ => return Err("unknown operator; use = != < <= > >= ^= (prefix) or *= (contains)"),
     };
 
     let value = value.trim();
     let operand = match Term::from_json(value) {
         Some(Term::Text(_)) => value.to_owned(),
-        Some(_) if operator != "prefix" => value.to_owned(),
+        Some(_) if !matches!(operator, "prefix" | "contains") => value.to_owned(),
         _ if value.is_empty() => return Err("the value is missing; write \"\" for an empty text"),
         _ if value.starts_with(['[', '{']) => return Err(NO_SCALAR),
         _ if value.contains(['=', '<', '>']) => return Err(SEVERAL),
@@ -95,6 +100,8 @@ mod tests {
             ("day>2027-01-05", r#"{"day":{"gt":"2027-01-05"}}"#),
             ("zip=01067", r#"{"zip":{"eq":"01067"}}"#),
             ("day^=2027", r#"{"day":{"prefix":"2027"}}"#),
+            ("day*=27", r#"{"day":{"contains":"27"}}"#),
+            ("mark=*", r#"{"mark":{"eq":"*"}}"#),
             (r#"a\.b="x=1""#, r#"{"a\\.b":{"eq":"x=1"}}"#),
         ] {
             assert_eq!(as_json(text).as_deref(), Ok(json));

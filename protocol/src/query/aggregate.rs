@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::field::TermSource;
 use super::{FieldPath, Number, OPERAND_BYTES_MAX, Query, Term};
 use crate::error::RequestError;
+use crate::json;
 use crate::object::Conflict;
 use crate::time::WallTime;
 
@@ -185,8 +186,16 @@ impl fmt::Display for AggregateFunction {
     }
 }
 
+/// Returns whether sums cannot fail because of any number in a valid JSON text.
+pub(crate) fn is_summable(json: &str) -> bool {
+    json::numbers(json).all(|text| Number::from_valid_json(text).width() <= SUMMAND_DIGITS_MAX)
+}
+
 /// Most aggregates of a query. Each is a pass through every matching row.
 pub const AGGREGATES_MAX: usize = 8;
 /// Most digits of a sum, and of each number in it, on either side of the decimal point. Every
 /// double fits.
 pub const SUM_DIGITS_MAX: usize = 400;
+/// Most digits of a number that cannot make a sum too long: 10^20 of them fit. Every double has
+/// fewer.
+pub(crate) const SUMMAND_DIGITS_MAX: usize = SUM_DIGITS_MAX - 20;

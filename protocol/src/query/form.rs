@@ -229,6 +229,7 @@ impl Test {
     /// The mistake and its remedy.
     pub fn parse(operator: &str, operand: &str) -> Result<Self, String> {
         let term = || Term::from_json(operand).ok_or(NOT_A_SCALAR);
+        let text = || serde_json::from_str(&json::well_formed(operand)).map_err(|_| "use a string");
         Ok(match operator {
             "eq" => Self::Eq(term()?),
             "ne" => Self::Ne(term()?),
@@ -236,20 +237,13 @@ impl Test {
             "le" => Self::Le(term()?),
             "gt" => Self::Gt(term()?),
             "ge" => Self::Ge(term()?),
-            "prefix" => Self::Prefix(
-                serde_json::from_str(&json::well_formed(operand)).map_err(|_| "use a string")?,
-            ),
+            "prefix" => Self::Prefix(text()?),
+            "contains" => Self::Contains(text()?),
             "exists" => {
                 Self::Exists(serde_json::from_str(operand).map_err(|_| "use true or false")?)
             }
-            "in" => {
-                let mut choices = BTreeSet::new();
-                let read = json::each_element(operand, &mut |choice| {
-                    _ = choices.insert(Term::from_valid_json(choice))
-                });
-                let choices = read.ok().and_then(|()| choices.into_iter().collect());
-                Self::In(choices.ok_or("use an array of strings, numbers, booleans or null")?)
-            }
+            "in" => Self::In(terms(operand)?),
+            "all" => Self::All(terms(operand)?),
             _ => {
                 return Err(format!(
                     "unknown operator; use {OPERATORS}, or name a nested field as in `customer.city`"
@@ -268,6 +262,8 @@ impl Test {
             Self::Ge(_) => "ge",
             Self::Prefix(_) => "prefix",
             Self::In(_) => "in",
+            Self::All(_) => "all",
+            Self::Contains(_) => "contains",
             Self::Exists(_) => "exists",
         }
     }
@@ -280,11 +276,21 @@ impl Test {
             | Self::Le(term)
             | Self::Gt(term)
             | Self::Ge(term) => term.to_string(),
-            Self::Prefix(prefix) => json::quoted(prefix),
-            Self::In(choices) => json::array(choices.iter().map(Term::to_string)),
+            Self::Prefix(text) | Self::Contains(text) => json::quoted(text),
+            Self::In(terms) | Self::All(terms) => json::array(terms.iter().map(Term::to_string)),
             Self::Exists(exists) => exists.to_string(),
         }
     }
+}
+
+/// Reads the operand of `in` or `all`.
+fn terms(operand: &str) -> Result<BTreeSet<Term>, &'static str> {
+    let mut elements = BTreeSet::new();
+    let read = json::each_element(operand, &mut |element| {
+        elements.insert(Term::from_valid_json(element));
+    });
+    let terms = read.ok().and_then(|()| elements.into_iter().collect());
+    terms.ok_or("use an array of strings, numbers, booleans or null")
 }
 
 fn members<'a>(
@@ -330,7 +336,7 @@ fn paths(place: &str, json: &str) -> Result<Vec<FieldPath>, QueryError> {
 pub const QUERY_BYTES_MAX: usize = 64 << 10;
 
 const WHERE_EXAMPLE: &str = r#"{"done": false, "due": {"lt": 20}}"#;
-const OPERATORS: &str = "eq, ne, lt, le, gt, ge, prefix, in or exists";
+const OPERATORS: &str = "eq, ne, lt, le, gt, ge, prefix, contains, in, all or exists";
 const NOT_A_SCALAR: &str = r#"use a string, a number, a boolean or null; for alternatives, use {"in": [...]} or {"or": [...]}"#;
 const UNKNOWN_MEMBER: &str = "unknown member; conditions belong in `where`, beside order, reverse, limit, cursor, from, to, prefix, \
      select, count, sum, min and max";

@@ -1,7 +1,8 @@
 //! The parts of an index that a query must read.
 //!
 //! Invariant: the ranges of a path hold the key of each term that meets its comparisons. They hold
-//! other terms only where long terms share a key.
+//! other terms only where long terms share a key. Under `all`, they hold one term that each
+//! matching row has.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -53,7 +54,12 @@ impl TermRange {
             Test::Lt(term) | Test::Le(term) => Self { to: own(term).to, ..of_type(term) },
             Test::Gt(term) | Test::Ge(term) => Self { from: own(term).from, ..of_type(term) },
             Test::Prefix(prefix) => Self::beginning_with(open_text_key(prefix).collect()),
-            Test::Eq(_) | Test::In(_) | Test::Ne(_) | Test::Exists(_) => Self::ALL,
+            Test::Eq(_)
+            | Test::In(_)
+            | Test::Ne(_)
+            | Test::Exists(_)
+            | Test::All(_)
+            | Test::Contains(_) => Self::ALL,
         }
     }
 }
@@ -63,6 +69,16 @@ impl Query {
     /// ascending and disjoint. Comparisons that contradict each other leave none.
     #[must_use]
     pub fn ranges(&self, path: &FieldPath) -> Vec<TermRange> {
+        // Each row that meets `all` is listed under each of its terms, so one of them suffices. The
+        // longest is likely to be the rarest. This does not serve the order field, because a row
+        // sorts by another of its terms.
+        let required = self.tests(path).flat_map(Test::required_terms);
+        if let Some(longest) = required.max_by_key(|term| term.bytes_count())
+            && self.order_path() != Some(path)
+        {
+            return vec![TermRange::of(&longest.key())];
+        }
+
         let mut range = TermRange::ALL;
         for test in self.tests(path) {
             if let Test::Eq(term) = test {

@@ -47,6 +47,8 @@ const fn shape_of(test: &Test) -> &'static str {
         Test::Ge(_) => ">= ?",
         Test::Prefix(_) => "prefix ?",
         Test::In(_) => "in ?",
+        Test::All(_) => "all ?",
+        Test::Contains(_) => "contains ?",
         Test::Exists(_) => "exists ?",
     }
 }

@@ -12,7 +12,7 @@ import { overlap, rangeOf } from './range.js';
 
 export const PAGE_ROWS = 100;
 export const KEY = '__key__';
-const OPERATORS = 'eq, ne, lt, le, gt, ge, prefix, in or exists';
+const OPERATORS = 'eq, ne, lt, le, gt, ge, prefix, contains, in, all or exists';
 
 const listOf = (value) => [value ?? []].flat();
 const isScalar = (value) => termOf(value) && (typeof value !== 'number' || Number.isFinite(value));
@@ -43,6 +43,7 @@ const MEMBERS = {
   to: TEXT,
   prefix: TEXT,
   select: PATHS,
+  count: BOOLEAN,
   sum: PATHS,
   min: PATHS,
   max: PATHS,
@@ -56,7 +57,9 @@ const OPERANDS = {
   gt: SCALAR,
   ge: SCALAR,
   prefix: TEXT,
+  contains: TEXT,
   in: CHOICES,
+  all: CHOICES,
   exists: BOOLEAN,
 };
 const RANGES = {
@@ -69,7 +72,7 @@ const RANGES = {
 
 export class Query {
   // By the text of a path: that text in UTF-8, its fields, its comparisons, and the operands of
-  // `ne` and `exists`.
+  // `ne`, `all` and `exists`.
   #fields;
   // The same for each branch of `or`, and the number of values of each condition in them.
   #branches = [];
@@ -141,6 +144,13 @@ export class Query {
       );
       check(!query.select, name, 'aggregates return no rows; remove `select`');
     }
+    check(!query.count || !query.select, 'count', 'a count returns no rows; remove `select`');
+    // Whether the query asks for totals instead of rows.
+    this.isCount = Boolean(query.count) || this.aggregates.length > 0;
+  }
+
+  get isInKeyOrder() {
+    return !this.#order;
   }
 
   compare = (a, b) => (this.reverse ? -1 : 1) * compare(a.position, b.position);
@@ -163,22 +173,25 @@ export class Query {
   // `position`.
   #holds(fields, key, view, position) {
     for (const field of fields.values()) {
-      const { path, comparisons, ne, exists } = field;
+      const { path, comparisons, ne, all, exists } = field;
       const values = field.text === KEY ? [key] : valuesAt(view, path);
       // `exists: true` fails without a value, and `exists: false` with one.
       if (exists === (values.length === 0)) return;
+      const missing = all && new Set(all);
       // Find the term that meets all comparisons and sorts first.
       let first;
       for (const value of values.some(Array.isArray) ? values.flat() : values) {
         const term = termOf(value);
         if (!term) continue;
         if (term === ne) return;
+        missing?.delete(term);
         if (
           comparisons.every((admits) => admits(term)) &&
           (!first || (this.#mark ? term > first : term < first))
         )
           first = term;
       }
+      if (missing?.size > 0) return;
       if (!first && (comparisons.length > 0 || field === this.#order)) return;
       if (field === this.#order) position.push(sortKey(first), this.#mark + field.text);
     }
@@ -264,18 +277,26 @@ export class Query {
           `the text has ${length - 1} bytes; use \`prefix\` with at most 4096`,
         );
 
+      check(
+        name !== 'all' || terms.size > 0,
+        at,
+        'no value; list at least one, or leave the condition out',
+      );
+
       const [bound] = terms;
       const range = RANGES[name];
       if (name === 'exists') field.exists = operand;
       else if (name === 'ne') field.ne = bound;
+      else if (name === 'all') field.all = terms;
+      else if (name === 'contains') field.comparisons.push((term) => contains(term, bound));
       else
         field.comparisons.push((term) =>
           range ? term[0] === bound[0] && range(term, bound) : terms.has(term),
         );
       field.isRanged ||= range && field.text !== KEY;
 
-      const keys =
-        field.text === KEY && name !== 'ne' && [operand].flat().filter(isText).map(utf8).sort();
+      const narrowsKeys = field.text === KEY && name !== 'ne' && name !== 'contains';
+      const keys = narrowsKeys && [operand].flat().filter(isText).map(utf8).sort();
       if (!keys.length) continue;
       const end = name[0] === 'g' ? '\xff' : keys.at(-1) + (name === 'lt' ? '' : '\0');
       this.range = overlap(
@@ -286,6 +307,9 @@ export class Query {
     return tests.length;
   }
 }
+
+// Returns whether a term is a text with that of `part` in it. The first byte of each is its type.
+const contains = (term, part) => term[0] === part[0] && term.includes(part.slice(1), 1);
 
 function fieldOf(fields, text, place) {
   if (!fields.has(text))

@@ -60,8 +60,15 @@ export function flawOf(value, depth = 0) {
 // Throws an error with this code unless the value at `path` is plain JSON.
 export function checkJson(code, value, path = []) {
   const flaw = flawOf(value);
-  if (flaw)
-    throw new ShoalError(code, `\`${[...path, ...flaw].join('.') || 'value'}\` is not plain JSON`);
+  if (!flaw) return;
+
+  const part = flaw.reduce((outer, name) => outer?.[name], value);
+  const isDate = Object.prototype.toString.call(part) === '[object Date]';
+  const remedy = isDate
+    ? 'write a Date as `getTime()` or `toISOString()`'
+    : 'convert it to a text, a finite number, a boolean, an array or a plain object';
+  const name = [...path, ...flaw].join('.') || 'value';
+  throw new ShoalError(code, `\`${name}\` is not plain JSON; ${remedy}`);
 }
 
 // An object without a class or symbols as keys. It may come from another realm, which has its own

@@ -12,7 +12,9 @@ const OPERATORS = {
   gt: '>',
   ge: '≥',
   prefix: 'begins with',
+  contains: 'contains',
   in: 'is one of',
+  all: 'has all of',
 };
 const PRESENCE = { true: 'exists', false: 'is missing' };
 const RANGES = ['lt', 'le', 'gt', 'ge', 'prefix'];
@@ -83,11 +85,10 @@ export function filterForm(add) {
 
 // Returns typed text as JSON. Text needs quotes only if it would be another value without them.
 function operandOf(operator, text) {
-  if (operator === 'in')
+  if (operator === 'in' || operator === 'all')
     return `[${(text.match(/"(?:[^"\\]|\\.)*"|[^,\s][^,]*/g) ?? []).map((one) => operandOf('eq', one.trim()))}]`;
-  return isJson(text) && (operator !== 'prefix' || text.startsWith('"'))
-    ? text
-    : JSON.stringify(text);
+  const takesText = operator === 'prefix' || operator === 'contains';
+  return isJson(text) && (!takesText || text.startsWith('"')) ? text : JSON.stringify(text);
 }
 
 function isJson(text) {
