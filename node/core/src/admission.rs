@@ -52,7 +52,7 @@ use self::shares::{RESERVE_PART, SMALL_PART, credential_max};
 pub(crate) use self::usage::CountedPoll;
 pub use self::usage::{CountedConnection, CredentialUsage, Meter, Totals, Used};
 use self::usage::{CredentialAccount, OpenCounts};
-pub use self::watches::WatchDemand;
+pub use self::watches::{WatchCounts, WatchDemand};
 
 /// The memory limit for all clients. Clones share their counters.
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ struct BudgetCounters {
     /// The bytes by which tenants and credentials are above their limits. Responses to writes are
     /// never refused, so that can happen.
     excess: AtomicUsize,
-    watches_count: AtomicUsize,
+
     /// The accounts in which one reservation exceeds the capacity; see `Reservation::overdraw_to`.
     overdrawn: Mutex<BTreeSet<Tenant>>,
     accounts: Mutex<BTreeMap<Tenant, Weak<Balance>>>,
@@ -120,7 +120,7 @@ impl Budget {
             bytes_max,
             held: AtomicUsize::default(),
             excess: AtomicUsize::default(),
-            watches_count: AtomicUsize::default(),
+
             overdrawn: Mutex::default(),
             accounts: Mutex::default(),
             credentials: Mutex::default(),

@@ -392,7 +392,7 @@ impl<T: Copy> Coordinator<T> {
             self.shared_polls.rounds_count += 1;
         } else if op.is_watch() {
             account.watch_began();
-            self.watches.add(account.tenant())
+            self.watches.add(account.tenant(), 1)
         } else {
             account.began()
         }
@@ -545,7 +545,7 @@ impl<T: Copy> Coordinator<T> {
             } else if let Op::Watch(watch) = &entry.op {
                 self.shared_polls.leave(now, id, watch);
                 account.watch_ended();
-                self.watches.remove(account.tenant())
+                self.watches.remove(account.tenant(), 1)
             } else {
                 account.ended()
             }

@@ -65,6 +65,8 @@ pub struct Shares {
     /// The sum over the subjects of each credential. A token is not in it, so it needs only one
     /// lookup.
     subjects: Table<u64, usize>,
+    /// The sum over all subjects.
+    subjects_total: usize,
 }
 
 impl Shares {
@@ -88,6 +90,14 @@ impl Shares {
             || self.of(tenant).admits(pool_max, self.total, more)
     }
 
+    /// Returns what the subjects of other credentials hold beyond half of a pool. Anybody can sign
+    /// up as a user, so a pool that is held for long does not count this against the tenant.
+    #[must_use]
+    pub fn excess_of_other_users(&self, pool_max: usize, tenant: impl Into<Tenant>) -> usize {
+        let own = self.subjects.get(&tenant.into().credential).copied().unwrap_or(0);
+        (self.subjects_total - own).saturating_sub(pool_max / 2)
+    }
+
     pub fn add(&mut self, tenant: impl Into<Tenant>, amount: usize) {
         self.change(tenant.into(), |held| held + amount);
     }
@@ -101,6 +111,7 @@ impl Shares {
         self.tenants.change_count(tenant, &change);
         if tenant.subject != 0 {
             self.subjects.change_count(tenant.credential, &change);
+            self.subjects_total = change(self.subjects_total);
         }
         self.total = change(self.total);
     }

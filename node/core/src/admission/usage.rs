@@ -272,12 +272,10 @@ impl Account {
 
     pub(crate) fn watch_began(&self) {
         self.change_open(Quota::Watches, 1);
-        self.0.budget.watches_count.fetch_add(1, Relaxed);
     }
 
     pub(crate) fn watch_ended(&self) {
         self.change_open(Quota::Watches, -1);
-        self.0.budget.watches_count.fetch_sub(1, Relaxed);
     }
 
     /// Counts an error that the client gets, if it is `overloaded` or `quota_exceeded`, and returns

@@ -3,7 +3,8 @@
 //!
 //! A request waits in the store until there is a change, or until its time is over. After the
 //! response, nothing about it is kept. The waiting requests take at most `WAITING_BYTES_MAX`, and
-//! those of tenants that have few some more.
+//! those of tenants that have few some more. Against any credential, the users of all others count
+//! for at most half of that.
 //!
 //! Invariant: a mark counts only in the store that made it. A request with another store's mark is
 //! served at once with the current mark and a *gap*, which says that changes may be missing. The
@@ -143,7 +144,9 @@ impl<T: Clone> Replica<T> {
             return out.push(self.empty_report(from, through, true));
         };
         let bytes = REQUEST_BYTES + 2 * (place.collection.len() + place.key.len());
-        if !self.watches.shares.admits(WAITING_BYTES_MAX, tenant, bytes) {
+        let shares = &self.watches.shares;
+        let uncounted = shares.excess_of_other_users(WAITING_BYTES_MAX, tenant);
+        if !shares.admits(WAITING_BYTES_MAX + uncounted, tenant, bytes) {
             return out.push(refuse(from, Refusal::overloaded(Resource::Watches)));
         }
 

@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use prometheus_client::registry::Registry;
+use shoal_core::admission::WatchCounts;
 use shoal_core::cluster::ring::Rings;
 use shoal_core::node::NodeMetrics;
 use shoal_protocol::client::Status;
@@ -50,12 +51,8 @@ pub(super) struct RouteState {
     pub(super) long_work: FairSlots,
     /// The slot for short work, which runs on the connection's thread.
     pub(super) short_work: FairSlots,
-    /// Counts the streams that watch a whole keyspace: each holds a clone of the inner `Arc`.
-    #[expect(
-        clippy::redundant_allocation,
-        reason = "the sites of the threads share the count without adding to it"
-    )]
-    pub(super) keyspace_streams: Arc<Arc<()>>,
+    /// Counts the streams that watch a whole keyspace or a subtree.
+    pub(super) keyspace_streams: Arc<Mutex<WatchCounts>>,
     pub(super) event_texts: Arc<super::event_texts::EventTexts>,
     /// Permits for WebSockets.
     pub(super) limit: ConnectionLimit,

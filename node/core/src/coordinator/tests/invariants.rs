@@ -15,7 +15,7 @@ fn broken(item: BatchItem, corrupt: fn(&mut Coordinator<u8>)) -> &'static str {
 fn wrong_counts_and_indexes_are_reported() {
     assert_eq!(broken(get(None), |c| c.lingering_count += 1), "lingering writes");
     assert_eq!(
-        broken(get(None), |c| c.watches.add(shoal_protocol::id::Tenant::of(1))),
+        broken(get(None), |c| c.watches.add(shoal_protocol::id::Tenant::of(1), 1)),
         "open watches"
     );
     assert_eq!(

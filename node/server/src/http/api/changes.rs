@@ -9,7 +9,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -24,7 +24,7 @@ use shoal_client::watching::part::PartPosition;
 use shoal_client::watching::steps::{PositionEdit, PositionEditor};
 use shoal_client::watching::watcher::{PROGRESS_EVERY, PartRequest, WatchSender, Watcher};
 use shoal_client::{WatchEvent, WatchFrom, WatchPosition};
-use shoal_core::admission::{Reservation, WatchDemand};
+use shoal_core::admission::{Account, Reservation, WatchCounts, WatchDemand};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
     ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, KeyspaceSpec, ScanScope,
@@ -32,6 +32,7 @@ use shoal_protocol::client::{
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::PARTITIONS_COUNT;
+use shoal_protocol::id::Tenant;
 use shoal_protocol::time::WallTime;
 use shoal_protocol::watch::Watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -51,10 +52,15 @@ struct ChangeStream {
     opening: &'static str,
     /// `None` before the first id.
     last_id: Option<SentId>,
-    /// See `RouteState::keyspace_streams`.
-    _counted: Option<Arc<()>>,
+    _counted: Option<StreamPermit>,
     /// The memory of the position and of the requests in flight.
     _memory: Reservation,
+}
+
+/// The entry of a stream in `RouteState::keyspace_streams`.
+struct StreamPermit {
+    counts: Arc<Mutex<WatchCounts>>,
+    tenant: Tenant,
 }
 
 /// The last whole position that the client has got.
@@ -110,11 +116,13 @@ pub(super) async fn watch(
         .map_err(Problem::request)?;
 
     // The node counts the partitions of a keyspace only when they are listed, which can take long.
-    let streams = &*caller.site.keyspace_streams;
+
     let count = if is_whole { PARTITIONS_COUNT.into() } else { 1 };
-    if is_whole {
-        WatchDemand { count, is_new }.check(&account, (Arc::strong_count(streams) - 1) * count)?;
-    }
+    let counted = if is_whole {
+        Some(StreamPermit::new(&caller.site.keyspace_streams, &account, is_new)?)
+    } else {
+        None
+    };
     // This memory is counted but never refused, because the limit on watches bounds it. A client's
     // share may be full only for a moment, while its other streams list their initial content.
     let mut memory = account.reservation();
@@ -123,7 +131,7 @@ pub(super) async fn watch(
     );
 
     let stream = ChangeStream {
-        _counted: is_whole.then(|| Arc::clone(streams)),
+        _counted: counted,
         caller,
         spec: info.spec,
         watcher,
@@ -169,6 +177,27 @@ fn with_heartbeats(
             timeout(HEARTBEAT, texts.next()).await.unwrap_or(Some(Bytes::from_static(b":\n\n")))?;
         Some((text, texts))
     })
+}
+
+impl StreamPermit {
+    fn new(
+        counts: &Arc<Mutex<WatchCounts>>,
+        account: &Account,
+        is_new: bool,
+    ) -> Result<Self, Problem> {
+        let count = PARTITIONS_COUNT.into();
+        let mut locked = counts.lock().unwrap_or_else(PoisonError::into_inner);
+        locked.check(account, WatchDemand { count, is_new })?;
+        locked.add(account.tenant(), count);
+        Ok(Self { counts: Arc::clone(counts), tenant: account.tenant() })
+    }
+}
+
+impl Drop for StreamPermit {
+    fn drop(&mut self) {
+        let mut locked = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        locked.remove(self.tenant, PARTITIONS_COUNT.into());
+    }
 }
 
 impl ChangeStream {
