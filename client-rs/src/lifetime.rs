@@ -28,7 +28,10 @@ impl Lifetime {
     /// Returns the lifetime of a key's content; `None` if nothing in it expires.
     #[must_use]
     pub fn of(view: &View, document: Option<DocumentLifetime>) -> Option<Self> {
-        Self::inside(view, document.and_then(|document| document.expires_at)).unless(None)
+        // A document that only patches have made has no lifetime of its own. It ends with its last
+        // field.
+        let end = document.map_or_else(|| end_of_all(view), |document| document.expires_at);
+        Self::inside(view, end).unless(None)
     }
 
     /// Gives each written value without an expiry that of its field. A new field gets that of its
@@ -74,6 +77,18 @@ impl Lifetime {
         let field = path.first().and_then(|name| self.fields.get(name));
         field.map_or(self.expires_at, |field| field.at(&path[1..]))
     }
+}
+
+/// Returns when the last value in some content expires; `None` if a part of it never does.
+fn end_of_all(view: &View) -> Option<WallTime> {
+    let parts: Vec<&View> = match view {
+        View::Register { values } => return latest_expiry(values),
+        View::Absent | View::Flag(_) | View::Set(_) | View::Counter(_) => return None,
+        View::Map(fields) => fields.values().flatten().collect(),
+        View::Conflict(views) => views.iter().collect(),
+    };
+    let ends: Option<Vec<WallTime>> = parts.into_iter().map(end_of_all).collect();
+    ends?.into_iter().max()
 }
 
 /// Checks that fields can live until `wanted` under `delete_wins`, where they end with their

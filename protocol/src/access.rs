@@ -6,6 +6,7 @@
 //! Source: docs/design/security.md#access.
 //! Invariant: nothing here is secret; the text of a token is known only to its owner.
 
+mod keys;
 mod restriction;
 mod rights;
 
@@ -17,10 +18,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::keys::{ANY_TEXT, KeyPattern, TIME_DIGITS, TIME_PLACEHOLDER, time_of_key};
 pub(crate) use self::restriction::is_default_expiry;
 pub use self::restriction::{Permission, Restriction, WriteRefusal};
 pub use self::rights::{Action, CallerInfo, GroupStanding, Rights, Verdict};
-use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KeyspaceName, decode_part, encode_part};
+use crate::address::{COLLECTION_BYTES_MAX, KeyspaceName, decode_part, encode_part};
 use crate::error::RequestError;
 use crate::id::{CredentialId, Tenant};
 use crate::policy::{ANONYMOUS_TENANT, ISSUER_TENANT_PREFIX};
@@ -33,7 +35,9 @@ pub enum Right {
     Read,
     /// Delete whole keys.
     Delete,
-    /// Write keys that are absent.
+    /// Write keys that are absent, and read nothing.
+    Insert,
+    /// Write keys that are absent. As a grant, it also reads.
     Create,
     /// Write data.
     Write,
@@ -42,32 +46,35 @@ pub enum Right {
 }
 
 impl Right {
-    /// Returns whether this right allows all that `other` does. Neither of `Create` and `Delete`
-    /// includes the other.
+    /// Returns whether a grant of this right allows the action `other`. Neither of `Create` and
+    /// `Delete` includes the other.
     #[must_use]
     pub fn includes(self, other: Self) -> bool {
         match self {
-            Self::Read | Self::Delete | Self::Create => other == self || other == Self::Read,
+            Self::Read | Self::Delete => other == self || other == Self::Read,
+            Self::Insert => matches!(other, Self::Insert | Self::Create),
+            Self::Create => matches!(other, Self::Insert | Self::Create | Self::Read),
             Self::Write => other != Self::Admin,
             Self::Admin => true,
         }
     }
 
-    /// Returns whether this is one of the two rights that take `keys=` and `fields=`.
+    /// Returns whether this is one of the rights that take `keys=` and `fields=`.
     pub(crate) const fn is_writing(self) -> bool {
-        matches!(self, Self::Create | Self::Write)
+        matches!(self, Self::Insert | Self::Create | Self::Write)
     }
 
-    /// Returns the right that a grant gives by address alone. With `fields=`, it neither writes nor
-    /// deletes at will.
-    pub(crate) const fn limited_by(self, has_fields: bool) -> Self {
-        if has_fields { Self::Create } else { self }
+    /// Returns the right that a grant gives by address alone. With `fields=` or `files=`, it
+    /// neither writes nor deletes at will.
+    pub(crate) const fn limited_by(self, limits_content: bool) -> Self {
+        if limits_content && matches!(self, Self::Write) { Self::Create } else { self }
     }
 
     const fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
             Self::Delete => "delete",
+            Self::Insert => "insert",
             Self::Create => "create",
             Self::Write => "write",
             Self::Admin => "admin",
@@ -82,27 +89,55 @@ impl Right {
 /// collections with the same first segments: `user:ada` includes `user:ada:lists` and
 /// `user:ada/lists`, but not `user:adam`.
 ///
-/// A `write` or `create` grant can end in ` keys=PREFIX`. It then writes only the keys with that
-/// prefix, and none below a collection that it names. It still reads all. In a policy,
-/// ` fields=NAME` can follow (docs/guides/write-rules.md).
+/// A grant that writes can end in ` keys=PREFIX` or ` keys=PREFIX*SUFFIX`. It then writes only the
+/// keys of that form, and still reads all. Unless it is an `insert`, it writes none below a
+/// collection that it names. In a policy, ` fields=NAME` or ` files=NAME` can follow
+/// (docs/guides/write-rules.md).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Grant {
     pub(crate) right: Right,
     pub(crate) keyspace: Option<KeyspaceName>,
     pub(crate) collection: Option<Bytes>,
-    pub(crate) keys: Option<Bytes>,
-    pub(crate) fields: Option<String>,
+    pub(crate) keys: Option<KeyPattern>,
+    pub(crate) content: Option<ContentLimit>,
     /// Whether it writes nothing below its collection. Only the grants of roles do so, which are
     /// never sent.
     pub(crate) is_exact: bool,
 }
 
+/// The table of the policy that limits what a grant writes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ContentLimit {
+    /// `fields=NAME`
+    Fields(String),
+    /// `files=NAME`
+    Files(String),
+}
+
+impl ContentLimit {
+    /// Splits the text of a grant into what precedes such an option, and the option.
+    pub(crate) fn split_from(text: &str) -> (&str, Option<Self>) {
+        if let Some((rest, name)) = text.split_once(FIELDS_MARK) {
+            (rest, Some(Self::Fields(name.into())))
+        } else if let Some((rest, name)) = text.split_once(FILES_MARK) {
+            (rest, Some(Self::Files(name.into())))
+        } else {
+            (text, None)
+        }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        let (Self::Fields(name) | Self::Files(name)) = self;
+        name
+    }
+}
+
 /// The text is not a valid grant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid grant `{text}`: expected read, create, delete, write or admin, then `:` and `*`, KEYSPACE or KEYSPACE/COLLECTION; \
-     ` keys=PREFIX` can follow write or create on a keyspace or a collection"
+    "invalid grant `{text}`: expected read, insert, create, delete, write or admin, then `:` and `*`, KEYSPACE or KEYSPACE/COLLECTION; \
+     ` keys=PREFIX` or ` keys=PREFIX*SUFFIX` can follow write, create or insert on a keyspace or a collection"
 )]
 pub struct GrantError {
     text: String,
@@ -112,7 +147,7 @@ impl Grant {
     /// Returns a right to everything.
     #[must_use]
     pub const fn everywhere(right: Right) -> Self {
-        Self { right, keyspace: None, collection: None, keys: None, fields: None, is_exact: false }
+        Self { right, keyspace: None, collection: None, keys: None, content: None, is_exact: false }
     }
 
     /// Returns the right, as the text of the grant names it.
@@ -121,57 +156,58 @@ impl Grant {
         self.right
     }
 
-    /// Returns the name of the policy's field set that limits the writes.
-    #[must_use]
-    pub fn fields(&self) -> Option<&str> {
-        self.fields.as_deref()
-    }
-
     /// Returns the keyspace; `None` stands for all keyspaces.
     #[must_use]
     pub const fn keyspace(&self) -> Option<&KeyspaceName> {
         self.keyspace.as_ref()
     }
 
-    /// Returns whether this grant allows everything that `other` allows. Grants with `fields=` are
-    /// not comparable.
+    /// Returns whether this grant allows everything that `other` allows. Grants with `fields=` or
+    /// `files=` are not comparable.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
-        if self.fields.is_some() || other.fields.is_some() {
+        let lacks_reads = self.right == Right::Insert && other.right != Right::Insert;
+        if self.content.is_some() || other.content.is_some() || lacks_reads {
             return false;
         }
         let Some(keyspace) = &other.keyspace else {
             return self.keyspace.is_none() && self.right.includes(other.right);
         };
+
+        // The patterns are compared as a whole, and the rest by one key of `other`.
+        if let Some(own) = self.keys.as_ref().filter(|_| other.right != Right::Read) {
+            let is_narrower = other.keys.as_ref().is_some_and(|theirs| own.covers(theirs));
+            // An insert reaches the collections below its own, which other owned keys do not.
+            let reaches_further = other.right == Right::Insert && self.right != Right::Insert;
+            if !is_narrower || reaches_further {
+                return false;
+            }
+        }
+        let key = other.keys.as_ref().map(KeyPattern::example);
         self.allows(Action {
             right: other.right,
             keyspace,
             collection: other.collection.as_deref(),
-            key: other.keys(),
+            key: key.as_deref(),
         })
-    }
-
-    /// Returns the prefix of the keys that may be written; `None` stands for all keys.
-    #[must_use]
-    pub fn keys(&self) -> Option<&[u8]> {
-        self.keys.as_deref()
     }
 
     /// Returns whether this grant allows an action.
     #[must_use]
     pub fn allows(&self, Action { right, keyspace, collection, key }: Action<'_>) -> bool {
-        let owned = self.keys().filter(|_| right != Right::Read);
-        let is_exact = owned.is_some() || (self.is_exact && right.is_writing());
+        let owned = self.keys.as_ref().filter(|_| right != Right::Read);
+        let is_exact = (owned.is_some() || (self.is_exact && right.is_writing()))
+            && self.right != Right::Insert;
         let reaches = |whole: &[u8], part: &[u8]| {
             if is_exact { whole == part } else { is_within(whole, part) }
         };
-        self.right.limited_by(self.fields.is_some()).includes(right)
+        self.right.limited_by(self.content.is_some()).includes(right)
             && self.keyspace.as_ref().is_none_or(|name| name == keyspace)
             && self
                 .collection
                 .as_ref()
                 .is_none_or(|whole| collection.is_some_and(|part| reaches(whole, part)))
-            && owned.is_none_or(|prefix| key.is_some_and(|key| key.starts_with(prefix)))
+            && owned.is_none_or(|pattern| key.is_some_and(|key| pattern.matches(key)))
     }
 }
 
@@ -202,23 +238,22 @@ impl FromStr for Grant {
     fn from_str(text: &str) -> Result<Self, GrantError> {
         let wrong = || GrantError { text: text.into() };
         let (right, part) = text.split_once(':').ok_or_else(wrong)?;
-        let rights = [Right::Read, Right::Delete, Right::Create, Right::Write, Right::Admin];
+        let rights =
+            [Right::Read, Right::Delete, Right::Insert, Right::Create, Right::Write, Right::Admin];
         let right = rights.into_iter().find(|known| known.name() == right).ok_or_else(wrong)?;
-        let (part, fields) = split_option(part, FIELDS_MARK);
-        if fields.is_some_and(|name| !right.is_writing() || KeyspaceName::new(name).is_err()) {
+        let (part, content) = ContentLimit::split_from(part);
+        if content.as_ref().is_some_and(|limit| KeyspaceName::new(limit.name()).is_err()) {
             return Err(wrong());
         }
         let (part, keys) = split_option(part, KEYS_MARK);
-        let keys = keys.map(|encoded| Bytes::from(decode_part(encoded)));
-        if keys.as_ref().is_some_and(|prefix| {
-            !right.is_writing() || !(1..=KEY_BYTES_MAX).contains(&prefix.len())
-        }) {
+        let keys = keys.map(|text| KeyPattern::parse(text).ok_or_else(wrong)).transpose()?;
+        if (keys.is_some() || content.is_some()) && !right.is_writing() {
             return Err(wrong());
         }
         let (keyspace, collection) =
             part.split_once('/').map_or((part, None), |(name, rest)| (name, Some(rest)));
         let collection = collection.map(|encoded| Bytes::from(decode_part(encoded)));
-        if keyspace == "*" && collection.is_none() && keys.is_none() && fields.is_none() {
+        if keyspace == "*" && collection.is_none() && keys.is_none() && content.is_none() {
             return Ok(Self::everywhere(right));
         }
         if collection.as_ref().is_some_and(|name| !(1..=COLLECTION_BYTES_MAX).contains(&name.len()))
@@ -226,14 +261,7 @@ impl FromStr for Grant {
             return Err(wrong());
         }
         let keyspace = Some(KeyspaceName::new(keyspace).map_err(|_| wrong())?);
-        Ok(Self {
-            right,
-            keyspace,
-            collection,
-            keys,
-            fields: fields.map(String::from),
-            is_exact: false,
-        })
+        Ok(Self { right, keyspace, collection, keys, content, is_exact: false })
     }
 }
 
@@ -264,8 +292,14 @@ impl fmt::Display for Grant {
         self.collection
             .as_ref()
             .map_or(Ok(()), |name| write!(f, "/{}", encode_part(name).replace("%2F", "/")))?;
-        self.keys().map_or(Ok(()), |prefix| write!(f, "{KEYS_MARK}{}", encode_part(prefix)))?;
-        self.fields().map_or(Ok(()), |name| write!(f, "{FIELDS_MARK}{name}"))
+        if let Some(pattern) = &self.keys {
+            write!(f, "{KEYS_MARK}{pattern}")?;
+        }
+        match &self.content {
+            Some(ContentLimit::Fields(name)) => write!(f, "{FIELDS_MARK}{name}"),
+            Some(ContentLimit::Files(name)) => write!(f, "{FILES_MARK}{name}"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -375,9 +409,9 @@ impl Credential {
                 reason: "a credential needs a name and a grant".into(),
             });
         }
-        if self.grants.iter().any(|grant| grant.fields.is_some()) {
+        if self.grants.iter().any(|grant| grant.content.is_some()) {
             return Err(RequestError::BadRequest {
-                reason: "only the grants of a policy can have `fields=`".into(),
+                reason: "only the grants of a policy can have `fields=` or `files=`".into(),
             });
         }
         if self.name.contains(is_formatting) {
@@ -440,10 +474,12 @@ pub fn token_hash(token: &str) -> [u8; 32] {
 /// The tenants that have no credential, with their names in metrics.
 pub const BUILT_IN_TENANTS: [(Tenant, &str); 2] =
     [(Tenant::OPERATOR, "(operator)"), (Tenant::BACKGROUND, "(background)")];
-/// Precedes the prefix of keys in the text of a grant.
+/// Precedes the pattern of keys in the text of a grant.
 pub(crate) const KEYS_MARK: &str = " keys=";
 /// Precedes the name of a field set.
-pub(crate) const FIELDS_MARK: &str = " fields=";
+const FIELDS_MARK: &str = " fields=";
+/// Precedes the name of a rule for files.
+const FILES_MARK: &str = " files=";
 /// Prefix of all tokens, so that people and secret scanners recognize them.
 pub const TOKEN_PREFIX: &str = "shoal_";
 /// Longest name of a credential in bytes.

@@ -553,6 +553,12 @@ fn in_region(region: Option<&str>) -> String {
 
 fn explain_grant(grant: &str) -> String {
     match grant.split_once(KEYS_MARK) {
+        Some((scope, form)) if form.contains("{time}") => {
+            format!("for {scope}, the key must have the form `{form}`, as from `db.newId()`")
+        }
+        Some((scope, form)) if form.contains('*') => {
+            format!("for {scope}, the key must have the form `{form}`")
+        }
         Some((scope, prefix)) => format!("for {scope}, the key must begin with `{prefix}`"),
         None => format!("the grant {grant} is needed"),
     }

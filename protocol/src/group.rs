@@ -40,6 +40,14 @@ pub enum GroupRequest {
         /// node chooses one.
         idempotency_key: Option<IdempotencyKey>,
     },
+    /// Join a group of a kind that the policy has opened. For a member this changes nothing.
+    /// Response: `Joined`.
+    Join {
+        /// The group.
+        group: GroupId,
+        /// As in `Change`.
+        idempotency_key: Option<IdempotencyKey>,
+    },
     /// Read a group, as a member or an operator. Response: `Shown`.
     Show {
         /// The group.
@@ -52,7 +60,7 @@ pub enum GroupRequest {
 /// A change of a group. All but `Accept` and `Leave` are for its admins and for operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupChange {
-    /// Let one user join who knows a secret.
+    /// Let users join who know a secret.
     Invite {
         /// The hash of the secret.
         invitation: InvitationId,
@@ -62,9 +70,11 @@ pub enum GroupChange {
         email: Option<String>,
         /// The lifetime in seconds, 1 to `INVITATION_S_MAX`.
         expires_in_s: u32,
+        /// How many users it admits, 1 to `MEMBERS_COUNT_MAX`. With an address, only 1.
+        uses_count: u16,
     },
-    /// Join by an invitation, which is then used up, as are all others for its address. For a
-    /// member this changes nothing.
+    /// Join by an invitation, which uses it once. One with an address ends all others for that
+    /// address. For a member this changes nothing.
     Accept(InvitationSecret),
     /// End an invitation.
     Withdraw(InvitationId),
@@ -75,8 +85,8 @@ pub enum GroupChange {
         /// The new role.
         role: String,
     },
-    /// Remove a member. No earlier invitation admits that user, and those that demand no address
-    /// end. A caller that removes itself only leaves.
+    /// Remove a member. Only a later invitation admits that user again, also to an open group.
+    /// Invitations that demand no address end. A caller that removes itself only leaves.
     Remove(UserId),
     /// Remove the caller.
     Leave,
@@ -141,6 +151,9 @@ pub enum GroupRefusal {
     /// Ask an admin for a new invitation.
     #[error("the invitation is unknown, used, withdrawn or expired; ask for a new one")]
     InvitationInvalid,
+    /// Also if the group has had so many removals that it cannot remember all.
+    #[error("forbidden: the group is no longer open to the caller; ask an admin for an invitation")]
+    Removed,
     /// The invitation stays valid.
     #[error("the invitation is for a verified e-mail address that the caller does not have")]
     EmailRequired,
@@ -234,7 +247,7 @@ impl GroupRequest {
     /// Returns whether the request can change a group.
     #[must_use]
     pub const fn is_write(&self) -> bool {
-        matches!(self, Self::Create { .. } | Self::Change { .. })
+        matches!(self, Self::Create { .. } | Self::Change { .. } | Self::Join { .. })
     }
 }
 
@@ -252,9 +265,9 @@ impl GroupChange {
     /// Checks what needs neither the row nor the policy.
     ///
     /// # Errors
-    /// `bad_request`: the lifetime or the address of an invitation is invalid.
+    /// `bad_request`: the lifetime, the address or the uses of an invitation is invalid.
     pub fn check(&self) -> Result<(), RequestError> {
-        let Self::Invite { email, expires_in_s, .. } = self else { return Ok(()) };
+        let Self::Invite { email, expires_in_s, uses_count, .. } = self else { return Ok(()) };
         let reason = if !(1..=INVITATION_S_MAX).contains(expires_in_s) {
             "an invitation must last from 1 second to 7 days".into()
         } else if email
@@ -262,6 +275,10 @@ impl GroupChange {
             .is_some_and(|email| email.len() > EMAIL_BYTES_MAX || !email.contains('@'))
         {
             format!("an e-mail address must have an `@`, and at most {EMAIL_BYTES_MAX} bytes")
+        } else if !(1..=MEMBERS_COUNT_MAX).contains(&usize::from(*uses_count)) {
+            format!("an invitation must have 1 to {MEMBERS_COUNT_MAX} uses")
+        } else if email.is_some() && *uses_count > 1 {
+            "an invitation for an e-mail address has one use".into()
         } else {
             return Ok(());
         };
@@ -274,7 +291,7 @@ impl GroupRefusal {
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
-            Self::Denied | Self::MayNotCreate => "forbidden",
+            Self::Denied | Self::MayNotCreate | Self::Removed => "forbidden",
             Self::UnknownGroup => "not_found",
             Self::InvitationInvalid => "invitation_invalid",
             Self::EmailRequired => "email_required",

@@ -75,6 +75,21 @@ pub(crate) fn each_element<'a>(
     reader.end()
 }
 
+/// Returns the numbers in a valid JSON text, at any depth.
+pub(crate) fn numbers(text: &str) -> impl Iterator<Item = &str> {
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+    let is_separator = move |c: char| {
+        let was_in_string = is_in_string;
+        is_in_string ^= c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        was_in_string || !(c.is_ascii_digit() || "+-.eE".contains(c))
+    };
+    // `true` and `false` leave an `e`.
+    text.split(is_separator)
+        .filter(|token| token.starts_with(|c: char| c == '-' || c.is_ascii_digit()))
+}
+
 /// Returns a text as a JSON string.
 pub(crate) fn quoted(text: &str) -> String {
     serde_json::to_string(text).expect("any text can be written as JSON")

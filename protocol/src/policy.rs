@@ -13,10 +13,12 @@ mod check;
 mod fields;
 mod file;
 mod identity;
+mod keys;
 mod profile;
 mod template;
 #[cfg(test)]
 mod tests;
+mod uploads;
 mod validation;
 mod warnings;
 
@@ -25,12 +27,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::check::{AccessCheck, ExplainedVerdict};
-pub use self::fields::FieldSet;
-pub(crate) use self::fields::{FieldEntry, FieldRule, check_compact, measure};
+pub(crate) use self::fields::{FieldEntry, FieldRule, check_compact, check_summable, measure};
+pub use self::fields::{FieldSet, WriteOrigin};
 pub use self::file::{AnonymousLimits, Issuer, PolicyFile};
 pub use self::identity::{Claims, GroupId, InvalidId, User, UserId};
 pub use self::profile::Profile;
 pub(crate) use self::template::{Bindings, Template};
+pub use self::uploads::FileRule;
 use crate::access::{Grant, GroupStanding, TenantLimits};
 use crate::address::KeyspaceName;
 
@@ -137,6 +140,12 @@ impl Policy {
             .and_then(|issuer| issuer.create.get(kind))
             .copied()
             .unwrap_or(0)
+    }
+
+    /// Returns the role with which a user may join any group of a kind; `None` if it is not open.
+    #[must_use]
+    pub fn open_role(&self, user: &User, kind: &str) -> Option<&str> {
+        self.file.issuer.get(&user.issuer)?.join.get(kind).map(String::as_str)
     }
 
     /// Returns the keyspaces that the grants name.

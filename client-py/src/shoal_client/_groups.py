@@ -68,10 +68,16 @@ class Groups:
 
     @method
     def invite(
-        self, group: str, role: str, *, email: str | None = None, expires_in: Duration | None = None
+        self,
+        group: str,
+        role: str,
+        *,
+        email: str | None = None,
+        expires_in: Duration | None = None,
+        uses: int = 1,
     ) -> Call[Json]:
-        """Returns the `id` and the `code` of an invitation for one person, valid for `expires_in`
-        seconds (default and limit: 7 days).
+        """Returns the `id` and the `code` of an invitation for `uses` people (up to 500), valid for
+        `expires_in` seconds (default and limit: 7 days).
 
         With `email`, only a user with that verified address can accept it; with `None`, any user
         who has the code.
@@ -84,6 +90,7 @@ class Groups:
             role=role,
             email=email,
             expires_in=None if expires_in is None else whole_seconds(expires_in),
+            uses=uses,
             secret=secret,
         )
         return {"id": invited["id"], "code": f"{group}.{secret}"}

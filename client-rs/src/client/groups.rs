@@ -61,8 +61,24 @@ impl Client {
         }
     }
 
-    /// Returns a new secret, with which one user can join within 7 days by [`GroupChange::Accept`].
-    /// With `email`, the user must have that verified address.
+    /// Joins a group of a kind that the policy has opened. The caller must be a user.
+    ///
+    /// # Errors
+    /// `forbidden`: the group does not exist, is not open, or has removed the caller. `limit`: it
+    /// is full.
+    pub async fn join_group(&self, group: GroupId) -> Result<Membership, Error> {
+        let response =
+            self.once(|idempotency_key| GroupRequest::Join { group, idempotency_key }).await?;
+        if let GroupResponse::Joined(membership) = response {
+            Ok(membership)
+        } else {
+            Err(not_a("membership"))
+        }
+    }
+
+    /// Returns a new secret, with which `uses_count` users (1 to 500) can join within 7 days by
+    /// [`GroupChange::Accept`]. With `email`, it admits one user, who must have that verified
+    /// address.
     ///
     /// # Errors
     /// As for [`change_group`](Self::change_group).
@@ -71,6 +87,7 @@ impl Client {
         group: GroupId,
         role: &str,
         email: Option<&str>,
+        uses_count: u16,
     ) -> Result<InvitationSecret, Error> {
         let secret = InvitationSecret(random()?);
         let role = role.into();
@@ -80,6 +97,7 @@ impl Client {
             role,
             email,
             expires_in_s: INVITATION_S_MAX,
+            uses_count,
         };
         self.change_group(group, invite).await.map(|()| secret)
     }
@@ -100,31 +118,42 @@ impl Client {
     /// Those of [`GroupRefusal`](crate::GroupRefusal), or `bad_request` for an unknown role. After
     /// `unknown`, call it again.
     pub async fn change_group(&self, group: GroupId, change: GroupChange) -> Result<(), Error> {
-        let key = IdempotencyKey {
-            slot: u64::from_le_bytes(random()?),
-            stamp: Stamp::of(self.engine.clock.now().wall),
-        };
         let request = |idempotency_key| GroupRequest::Change {
             group,
             change: change.clone(),
             idempotency_key,
+        };
+        self.once(request).await.map(drop)
+    }
+
+    /// Sends a change with an idempotency key.
+    async fn once(
+        &self,
+        request: impl Fn(Option<IdempotencyKey>) -> GroupRequest,
+    ) -> Result<GroupResponse, Error> {
+        let key = IdempotencyKey {
+            slot: u64::from_le_bytes(random()?),
+            stamp: Stamp::of(self.engine.clock.now().wall),
         };
         match self.group_request(request(Some(key))).await {
             // The idempotency key's timestamp was not accepted, so no attempt was applied. The node
             // now chooses the key: for a busy group, one from this client could be too old again
             // when it arrives.
             Err(Error::Request(RequestError::IdempotencyKeyRefused { .. })) => {
-                self.group_request(request(None)).await.map(drop)
+                self.group_request(request(None)).await
             }
-            result => result.map(drop),
+            result => result,
         }
     }
 
     async fn group_request(&self, request: GroupRequest) -> Result<GroupResponse, Error> {
         let repeat = match request {
             GroupRequest::Show { .. } | GroupRequest::Mine => Repeat::Reads,
-            GroupRequest::Change { idempotency_key: None, .. } => Repeat::CountsAgain,
-            GroupRequest::Change { .. } | GroupRequest::Create { .. } => Repeat::CountsOnce,
+            GroupRequest::Change { idempotency_key: None, .. }
+            | GroupRequest::Join { idempotency_key: None, .. } => Repeat::CountsAgain,
+            GroupRequest::Change { .. }
+            | GroupRequest::Join { .. }
+            | GroupRequest::Create { .. } => Repeat::CountsOnce,
         };
         let request = ClientRequest::Access(AccessRequest::Group(Box::new(request)));
         let response = self.engine.cluster_request(request, repeat).await?;

@@ -147,7 +147,13 @@ pub enum Rule {
     CreatesNeedAbsentKeys,
     /// A write under `fields=` removes no field that is not listed.
     UnlistedFieldsStay,
-    /// An invitation admits one user, once.
+    /// A write under `fields=` leaves each required field.
+    RequiredFieldsStay,
+    /// A key under `keys={time}` is at most a minute ahead of the node.
+    KeysHaveNoFutureTime,
+    /// A user that was removed from an open group cannot join it.
+    RemovedUsersCannotJoin,
+    /// An invitation is accepted at most as often as it has uses.
     InvitationsAreUsedUp,
     /// An invitation admits no user after its end.
     InvitationsExpire,

@@ -31,7 +31,7 @@ pub(crate) enum Command {
     },
     /// Show the members and the open invitations of a group.
     Show(ChosenGroup),
-    /// Print a secret with which one user can join within 7 days.
+    /// Print a secret with which users can join within 7 days.
     Invite {
         /// The id of the group.
         group: GroupId,
@@ -40,6 +40,9 @@ pub(crate) enum Command {
         /// The verified address that the user must have.
         #[arg(long)]
         email: Option<String>,
+        /// How many users it admits, up to 500.
+        #[arg(long, default_value_t = 1)]
+        uses: u16,
     },
     /// End an invitation.
     Withdraw {
@@ -117,8 +120,8 @@ pub(crate) async fn run(
                 out.line(created.id)
             };
         }
-        Command::Invite { group, role, email } => {
-            let secret = client.invite(group, &role, email.as_deref()).await?;
+        Command::Invite { group, role, email, uses } => {
+            let secret = client.invite(group, &role, email.as_deref(), uses).await?;
             return if out.is_json() {
                 out.document(&group::invited(group, secret))
             } else {

@@ -1,4 +1,5 @@
-//! Restricted writes: those that only `create`, `delete` or a grant with `fields=` allows.
+//! Restricted writes: those that only `insert`, `create`, `delete`, or a grant with `fields=` or
+//! `files=` allows.
 //!
 //! Shape: each such grant is one `Restriction`, and a write passes if one of them allows all of it.
 //! A delta can name any part of a key, so it is judged by its effect on a copy. A change of a
@@ -10,13 +11,15 @@ mod tests;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::client::KeyspaceSpec;
 use crate::conditional::{Change, Condition};
 use crate::document::ValuePatch;
 use crate::error::RequestError;
 use crate::object::{Path, TrialWrite};
-use crate::policy::{FieldSet, check_compact};
-use crate::query::{FIELD_PATH_BYTES_MAX, FieldPath};
+use crate::policy::{FieldSet, FileRule, WriteOrigin, check_compact};
+use crate::query::{FIELD_PATH_BYTES_MAX, FieldPath, SUMMAND_DIGITS_MAX};
 use crate::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 
 /// How far rights allow a request.
@@ -33,6 +36,15 @@ pub enum Permission {
 pub enum Restriction {
     /// Create an absent key; with a set, only of its fields.
     Create(Option<Arc<FieldSet>>),
+    /// The same, for a caller that may not read the key.
+    Insert(Option<Arc<FieldSet>>),
+    /// Create a chunk or the manifest of a file.
+    File {
+        /// The limits of the file.
+        rule: FileRule,
+        /// The key, which tells what part of the file it is.
+        key: Bytes,
+    },
     /// Write these fields, and change no others.
     Fields(Arc<FieldSet>),
     /// Delete the whole key.
@@ -68,6 +80,53 @@ pub enum WriteRefusal {
         /// Its path.
         field: String,
     },
+    /// The write deletes a document with a field that is not listed.
+    #[error(
+        "this role cannot delete the document, because it cannot write its field `{field}`; that needs the right `delete`"
+    )]
+    DeletesUnlisted {
+        /// Its path.
+        field: String,
+    },
+    /// A put lacks a required field, or a patch removes one.
+    #[error("this role must write the field `{field}` with each document, and cannot remove it")]
+    Required {
+        /// Its path.
+        field: String,
+    },
+    /// A number has so many digits that sums of its field would fail.
+    #[error(
+        "this role cannot write a number with over {SUMMAND_DIGITS_MAX} digits on one side of its point; round the value of `{field}`"
+    )]
+    Unsummable {
+        /// The path of the field.
+        field: String,
+    },
+    /// The key would stay at the end of its collection.
+    #[error(
+        "the key begins with a time that is over a minute ahead of the node's; make it with the cluster's time"
+    )]
+    KeyTime,
+    /// The write is neither a chunk nor a manifest.
+    #[error("this role can only write files here; use the client's `files`")]
+    NoFile,
+    /// Choose a smaller file.
+    #[error("this role can only upload files of at most {max_bytes} bytes")]
+    FileSize {
+        /// The limit.
+        max_bytes: u64,
+    },
+    /// The manifest declares another type.
+    #[error("this role can only upload files of the types {types}")]
+    FileType {
+        /// The allowed ones, divided by commas.
+        types: String,
+    },
+    /// Counters, sets and flags have no expiry of their own.
+    #[error(
+        "this role cannot edit a counter, a set or a flag, which would outlive the `ttl`; write the whole value, or use a keyspace with `delete_wins`"
+    )]
+    LastingEdit,
     /// The content of a field has the wrong type, size or value.
     #[error("this role can write the field `{field}` only with {rule}")]
     InvalidContent {
@@ -106,6 +165,16 @@ pub enum WriteRefusal {
 }
 
 impl Restriction {
+    /// Tells the rules for fields of the types `user` and `time` who writes, and when. Until then,
+    /// they admit no value.
+    pub fn bind(&mut self, writer: WriteOrigin) {
+        if let Self::Create(Some(fields)) | Self::Insert(Some(fields)) | Self::Fields(fields) = self
+            && fields.depends_on_writer()
+        {
+            Arc::make_mut(fields).bind(writer);
+        }
+    }
+
     /// Checks a write to a keyspace that merges.
     ///
     /// # Errors
@@ -116,7 +185,15 @@ impl Restriction {
             Self::Fields(fields) => {
                 trial.check_fields(fields).and_then(|()| trial.check_expiries())
             }
-            Self::Create(fields) => {
+            Self::File { rule, key } => {
+                trial.check_create()?;
+                trial.check_file(rule, key)?;
+                trial.check_expiries()
+            }
+            Self::Create(fields) | Self::Insert(fields) => {
+                if matches!(self, Self::Insert(_)) {
+                    trial.check_unused()?;
+                }
                 trial.check_create()?;
                 fields.as_ref().map_or(Ok(()), |fields| trial.check_fields(fields))?;
                 trial.check_expiries()?;
@@ -140,7 +217,7 @@ impl Restriction {
             Self::Fields(fields) => {
                 one.check_change(change, spec, wall).is_ok().then(|| fields.parents())
             }
-            Self::Create(_) | Self::Delete => None,
+            Self::Create(_) | Self::Insert(_) | Self::File { .. } | Self::Delete => None,
         });
         let Some(fewest) = allowing.min_by_key(String::len) else {
             return Self::check_any(all, |one| one.check_change(change, spec, wall));
@@ -169,6 +246,10 @@ impl Restriction {
                 | Change::Patch { patch: value, .. },
             ) => (value, Some(fields)),
             (Self::Delete, _) => return only("delete"),
+            // A refused condition shows the stored value. And files need a keyspace that merges.
+            (Self::Insert(_) | Self::File { .. }, _) => {
+                return only("write by a grant without `insert` or `files=`");
+            }
             (Self::Create(_), _) => return only("put with `if_absent`"),
             (Self::Fields(_), _) => return only("patch, or put with `if_absent`"),
         };
@@ -189,7 +270,8 @@ impl Restriction {
         if is_patch {
             fields.check_unmerged(text, &mut Path::new())?;
         }
-        fields.check_json(text, &mut Path::new())
+        fields.check_json(text, &mut Path::new())?;
+        if is_patch { Ok(()) } else { fields.check_has_required(text) }
     }
 
     /// Passes if one of `all` passes `check`.
@@ -203,7 +285,7 @@ impl Restriction {
         let mut shown = None;
         for restriction in all {
             let Err(refusal) = check(restriction) else { return Ok(()) };
-            if shown.is_none() || !matches!(restriction, Self::Create(_)) {
+            if shown.is_none() || !matches!(restriction, Self::Create(_) | Self::Insert(_)) {
                 shown = Some(refusal);
             }
         }
@@ -219,6 +301,10 @@ impl WriteRefusal {
             .take(FIELD_PATH_BYTES_MAX)
             .filter(|c| !super::is_formatting(*c))
             .collect()
+    }
+
+    pub(crate) fn required(path: &[String]) -> Self {
+        Self::Required { field: Self::name(path) }
     }
 
     /// Returns the refusal of other content than fields, at the top level or in a parent of listed

@@ -10,11 +10,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Grant, Permission, Restriction, Right};
+use super::{
+    ContentLimit, Grant, KeyPattern, Permission, Restriction, Right, WriteRefusal, time_of_key,
+};
 use crate::address::{KEYSPACE_BYTES_MAX, KeyspaceName};
 use crate::client::{DataRequest, Subject};
 use crate::error::RequestError;
-use crate::policy::{Bindings, Claims, GroupId, Policy, User};
+use crate::group::{AccessRow, UserGroups};
+use crate::policy::{ACCESS_KEYSPACE, Bindings, Claims, GroupId, Policy, User};
+use crate::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 
 /// The rights of one client. Clones share them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +44,7 @@ pub struct CallerInfo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Action<'a> {
     /// The right that it needs. `Write` stands for every write, and `Create` is also allowed by
-    /// grants with `fields=`.
+    /// `insert`, and by grants with `fields=` or `files=`.
     pub right: Right,
     /// The keyspace.
     pub keyspace: &'a KeyspaceName,
@@ -160,27 +164,78 @@ impl Rights {
     /// Returns how far the grants allow a request, whose `Action::of` is given.
     #[must_use]
     pub fn permission(&self, request: &DataRequest, action: Action<'_>) -> Permission {
-        if self.any(|grant| grant.allows(action)) {
+        if self.any(|grant| grant.allows(action)) || self.is_read_of_own_groups(action) {
             return Permission::Unrestricted;
         } else if action.right != Right::Write {
             return Permission::Restricted(Vec::new());
         }
 
-        let writes = self.writing_grants(action).into_iter().filter_map(|grant| {
-            let Some(name) = grant.fields() else { return Some(Restriction::Create(None)) };
-            let fields = Arc::clone(self.policy()?.field_set(name)?);
-            Some(if grant.right == Right::Write {
-                Restriction::Fields(fields)
-            } else {
-                Restriction::Create(Some(fields))
-            })
-        });
-        let delete = self
-            .as_delete(request, action)
-            .filter(|delete| self.any(|grant| grant.allows(*delete)));
+        let grants = self.writing_grants(action);
+        let writes = grants.iter().filter_map(|grant| self.restriction_of(grant, action));
+
+        // Files never change, so for them `write` is `create` and `delete`.
+        let writes_files = |grant: &Grant| {
+            grant.right == Right::Write && matches!(grant.content, Some(ContentLimit::Files(_)))
+        };
+        let delete = self.as_delete(request, action);
+        let may_delete = delete.is_some_and(|delete| self.any(|grant| grant.allows(delete)))
+            || (grants.iter().any(writes_files) && request.is_delete());
         Permission::Restricted(
-            delete.map(|_| Restriction::Delete).into_iter().chain(writes).collect(),
+            may_delete.then_some(Restriction::Delete).into_iter().chain(writes).collect(),
         )
+    }
+
+    /// Returns the writes that a grant allows at the key of an action.
+    fn restriction_of(&self, grant: &Grant, action: Action<'_>) -> Option<Restriction> {
+        let fields = match &grant.content {
+            None => None,
+            Some(ContentLimit::Fields(name)) => Some(Arc::clone(self.policy()?.field_set(name)?)),
+            Some(ContentLimit::Files(name)) => {
+                let rule = self.policy()?.file().files.get(name)?.clone();
+                return Some(Restriction::File { rule, key: Bytes::copy_from_slice(action.key?) });
+            }
+        };
+        Some(match fields {
+            Some(fields) if grant.right == Right::Write => Restriction::Fields(fields),
+            fields if grant.right == Right::Insert => Restriction::Insert(fields),
+            fields => Restriction::Create(fields),
+        })
+    }
+
+    /// Returns whether a user reads its own row of the keyspace `access`. A watch of that row tells
+    /// when the user's groups change.
+    fn is_read_of_own_groups(&self, action: Action<'_>) -> bool {
+        let Some(user) = self.user() else { return false };
+        action.right == Right::Read
+            && action.keyspace.as_str() == ACCESS_KEYSPACE
+            && action.key == Some(UserGroups::key(user.id).as_bytes())
+    }
+
+    /// Checks that the key of a write does not begin with a future time, if the caller's grants for
+    /// it have `{time}`. A policy has no other grant for such a key, so the role does not matter.
+    /// A delete counts, too, because readers would have to pass its tombstone.
+    ///
+    /// # Errors
+    /// `KeyTime`.
+    pub fn check_key_time(&self, action: Action<'_>, wall: WallTime) -> Result<(), WriteRefusal> {
+        let latest = wall.0.saturating_add(CLOCK_AHEAD_MS_MAX);
+        let is_future = action.right == Right::Write
+            && action.key.and_then(time_of_key).is_some_and(|time| time.0 > latest);
+        if !is_future {
+            return Ok(());
+        }
+
+        let create = Action { right: Right::Create, ..action };
+        let has_time = |grant: &Grant| grant.keys.as_ref().is_some_and(|keys| keys.has_time);
+        if self.any(|grant| grant.allows(create) && !has_time(grant)) {
+            return Ok(());
+        }
+        let user = self.user().map(|user| user.id);
+        let mut templates =
+            self.policy().into_iter().flat_map(|policy| policy.group_templates(true));
+        let is_limited = self.any(|grant| grant.allows(create))
+            || templates.any(|one| one.has_time() && one.group_allowing(create, user).is_some());
+        if is_limited { Err(WriteRefusal::KeyTime) } else { Ok(()) }
     }
 
     /// Returns the grants that write or create the key of an action. Those of roles need
@@ -290,8 +345,8 @@ impl Rights {
             right,
             keyspace: Some(keyspace.clone()),
             collection,
-            keys: self.missed_prefix(action),
-            fields: None,
+            keys: self.missed_pattern(action),
+            content: None,
             is_exact: false,
         };
         RequestError::Forbidden { grant: grant.to_string() }
@@ -299,7 +354,7 @@ impl Rights {
 
     /// Returns the `keys=` that a written key lacks. It follows from the grants and the policy, so
     /// it reveals nothing of a group.
-    fn missed_prefix(&self, action: Action<'_>) -> Option<Bytes> {
+    fn missed_pattern(&self, action: Action<'_>) -> Option<KeyPattern> {
         let create = Action { right: Right::Create, ..action };
         if !action.right.is_writing()
             || action.key.is_none()
@@ -307,24 +362,13 @@ impl Rights {
         {
             return None;
         }
-        let read = Action { right: Right::Read, ..action };
-        let user = self.user().map(|user| user.id);
-        let own = self
-            .0
-            .as_ref()?
-            .grants
-            .iter()
-            .filter(|grant| grant.allows(read))
-            .find_map(|grant| grant.keys.clone());
-        let prefix = own.or_else(|| {
-            self.policy()?.group_templates(user.is_some()).find_map(|template| {
-                let (_, group) = template.group_allowing(read, user)?;
-                template.grant(Bindings { user, group: Some(group), claim: None })?.keys
-            })
-        });
-        // Below the granted collection, the right prefix does not help.
-        prefix.filter(|prefix| {
-            self.decide(Action { key: Some(prefix), ..create }) != Verdict::Forbidden
+
+        // Find a pattern with which the write would have a grant.
+        let own = self.0.as_ref()?.grants.iter().filter_map(|grant| grant.keys.clone());
+        let templates = self.policy().into_iter().flat_map(|policy| policy.group_templates(true));
+        let of_roles = templates.filter_map(|template| template.key_pattern(self.user()?.id));
+        own.chain(of_roles).find(|pattern| {
+            self.decide(Action { key: Some(&pattern.example()), ..create }) != Verdict::Forbidden
         })
     }
 
@@ -380,8 +424,9 @@ impl Rights {
     #[must_use]
     pub fn bytes_count(&self) -> usize {
         let names_bytes = |grant: &Grant| {
-            grant.collection.iter().chain(&grant.keys).map(Bytes::len).sum::<usize>()
-                + grant.fields().map_or(0, str::len)
+            grant.collection.as_ref().map_or(0, Bytes::len)
+                + grant.keys.as_ref().map_or(0, KeyPattern::bytes_min)
+                + grant.content.as_ref().map_or(0, |limit| limit.name().len())
         };
         let grants = self.0.iter().flat_map(|own| &own.grants);
         grants.map(|grant| size_of::<Grant>() + KEYSPACE_BYTES_MAX + names_bytes(grant)).sum()

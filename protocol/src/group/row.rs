@@ -58,9 +58,12 @@ pub struct Group {
     pub is_public: bool,
     /// Whether the group was deleted. The row stays, so that its id is never used again.
     pub is_deleted: bool,
-    /// The users that were removed since the oldest open invitation was made, the latest first.
+    /// The users that were removed, each once, the latest first.
     #[serde(default)]
     pub removed: Vec<UserId>,
+    /// Whether the row had no room for some of them. No user can join without an invitation then.
+    #[serde(default)]
+    pub has_forgotten_removals: bool,
 }
 
 /// A member of a group.
@@ -83,10 +86,13 @@ pub struct Invitation {
     pub email: Option<String>,
     /// The time from which it is invalid.
     pub expires_at: WallTime,
-    /// The number of removals since it was made. It admits none of so many first users of
-    /// `Group::removed`.
+    /// The number of users that were removed since it was made. It admits none of so many first
+    /// users of `Group::removed`.
     #[serde(default)]
     pub removals_count: u16,
+    /// How many more users it admits after the next one.
+    #[serde(default)]
+    pub further_uses_count: u16,
 }
 
 /// The row of a user. It gives no rights: it only names the groups to ask.
@@ -96,6 +102,9 @@ pub struct UserGroups {
     pub groups: BTreeMap<GroupId, WallTime>,
     /// How many groups of each kind the user has ever created.
     pub created_counts: BTreeMap<String, u32>,
+    /// Grows after a change of the user's memberships, so that watches of this row notice it.
+    #[serde(default)]
+    pub changes_count: u64,
 }
 
 /// A change that a node proposes for a caller that it has authenticated.
@@ -126,6 +135,15 @@ pub enum RowChange {
     },
     /// Remove groups from the row of a user, if they still have these times.
     Prune(BTreeMap<GroupId, WallTime>),
+    /// Add a user to the row of an open group.
+    Join {
+        /// The caller.
+        user: UserId,
+        /// The role that the policy gives; `None` if the group is not open to the caller.
+        role: Option<String>,
+    },
+    /// Change the row of a user, to tell the user's pages that a membership has changed.
+    Touch,
 }
 
 impl AccessRow for Group {
@@ -169,11 +187,11 @@ impl RowChange {
     #[must_use]
     pub const fn adds(&self) -> bool {
         match self {
-            Self::Create { .. } | Self::Note { .. } => true,
+            Self::Create { .. } | Self::Note { .. } | Self::Join { .. } => true,
             Self::Change { change, .. } => {
                 matches!(change, GroupChange::Invite { .. } | GroupChange::Accept(_))
             }
-            Self::Prune(_) => false,
+            Self::Prune(_) | Self::Touch => false,
         }
     }
 }

@@ -21,9 +21,11 @@ use crate::object::body::Body;
 use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
 use crate::object::projection::shown_entries;
-use crate::object::{MARKER_FIELD, Object, Path, TypeTag, Value, View, merge};
-use crate::policy::{FieldEntry, FieldRule, FieldSet, check_compact, measure};
-use crate::time::WallTime;
+use crate::object::{Conflict, MARKER_FIELD, Object, Path, TypeTag, Value, View, merge};
+use crate::policy::{
+    FieldEntry, FieldRule, FieldSet, FileRule, check_compact, check_summable, measure,
+};
+use crate::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 
 /// A delta that was merged into a copy of its key, for `Restriction::check`.
 #[derive(Debug)]
@@ -84,6 +86,16 @@ impl<'a> TrialWrite<'a> {
         }
     }
 
+    /// Checks that the key holds nothing at all, for a caller that may not read it. The result of a
+    /// write can repeat what it replaces, such as the totals of a deleted counter.
+    pub(crate) fn check_unused(&self) -> Result<(), WriteRefusal> {
+        if self.before.body.is_empty() || self.is_repetition() {
+            Ok(())
+        } else {
+            Err(WriteRefusal::Exists)
+        }
+    }
+
     /// Checks that a create results in a visible document. Otherwise its fields would appear in the
     /// key's next document, whoever writes it.
     pub(crate) fn check_shown(&self) -> Result<(), WriteRefusal> {
@@ -94,9 +106,69 @@ impl<'a> TrialWrite<'a> {
         }
     }
 
+    pub(crate) fn check_file(&self, rule: &FileRule, key: &[u8]) -> Result<(), WriteRefusal> {
+        if !has_only_values(&self.content, |_| true) {
+            return Err(WriteRefusal::NoFile);
+        }
+        self.content.register.iter().try_for_each(|(_, entry)| rule.check(key, &entry.value))
+    }
+
     pub(crate) fn check_fields(&self, fields: &FieldSet) -> Result<(), WriteRefusal> {
         check_content(&self.content, fields, &mut Path::new())?;
+        match self.check_unlisted(fields) {
+            // The remedy for a delete is another one.
+            Err(WriteRefusal::ChangesUnlisted { field }) if self.is_absent(&self.after) => {
+                return Err(WriteRefusal::DeletesUnlisted { field });
+            }
+            verdict => verdict?,
+        }
+        fields.required_paths().iter().try_for_each(|path| self.check_required(path))
+    }
 
+    /// Checks that a new document brings a required field, and that a patch leaves it.
+    fn check_required(&self, path: &[String]) -> Result<(), WriteRefusal> {
+        if self.is_absent(&self.after) {
+            return Ok(());
+        }
+        let absent = Body::default();
+        let content = field_at(&self.content, path).unwrap_or(&absent);
+        let before = field_at(&self.before.body, path).unwrap_or(&absent);
+        let after = field_at(&self.after.body, path).unwrap_or(&absent);
+
+        let is_met = if self.is_new_document() {
+            content.is_live() && after.is_live()
+        } else {
+            // It is not enough that some value remains. Of two concurrent values, two concurrent
+            // patches could each remove one.
+            let removes_value =
+                before.register.iter().any(|(dot, _)| !after.register.contains(dot));
+            let adds_value = after.register.iter().any(|(dot, _)| !before.register.contains(dot));
+            (adds_value || !removes_value) && (after.is_live() || !before.is_live())
+        };
+        let ends_early = !content.register.is_empty() && self.ends_before_document(after);
+        if is_met && !ends_early { Ok(()) } else { Err(WriteRefusal::required(path)) }
+    }
+
+    /// Returns whether the value of a field expires before its document, by more than clocks can
+    /// differ. A backdated patch would otherwise remove the field.
+    fn ends_before_document(&self, field: &Body) -> bool {
+        let conflict = self.spec.conflict();
+        // In other keyspaces, all fields expire one by one.
+        if conflict != Conflict::DeleteWins {
+            return false;
+        }
+        let Some(document) = self.after.document_lifetime(conflict, self.wall) else {
+            return false;
+        };
+
+        let end_ms = |end: Option<WallTime>| end.map_or(u64::MAX, |end| end.0);
+        let earliest_ms = end_ms(document.expires_at).saturating_sub(2 * CLOCK_AHEAD_MS_MAX);
+        shown_entries(field, conflict, self.wall)
+            .all(|entry| end_ms(entry.value.expires_at) < earliest_ms)
+    }
+
+    /// Checks that the write changes no field outside of the set.
+    fn check_unlisted(&self, fields: &FieldSet) -> Result<(), WriteRefusal> {
         let both = [self.before, &self.after];
         let views = both.map(|object| self.view(object));
         let shown = views.each_ref().map(|view| shown_unlisted(view, fields, &[]));
@@ -119,6 +191,14 @@ impl<'a> TrialWrite<'a> {
         let date = self.ttl_start();
         let of_document =
             self.before.document_lifetime(conflict, self.wall).map(|lifetime| lifetime.expires_at);
+
+        // Edits have no expiry. Only under `delete_wins` do they end with their document.
+        let edits_outlast = self.spec.ttl_s().is_some()
+            && conflict != Conflict::DeleteWins
+            && of_document != Some(None);
+        if edits_outlast && has_edits(&self.content) && !self.is_repetition() {
+            return Err(WriteRefusal::LastingEdit);
+        }
 
         let mut places =
             vec![(&self.content, Some(&self.before.body).filter(|_| !self.is_absent(self.before)))];
@@ -149,12 +229,15 @@ impl<'a> TrialWrite<'a> {
     /// it expire at will, and create it again.
     fn ttl_start(&self) -> WallTime {
         let date = self.content.hlc_max().wall().min(self.wall);
-        let is_new =
-            self.is_absent(self.before) || self.content.map.get(&MARKER_FIELD.to_owned()).is_some();
-        let ttl_s = self.spec.ttl_s().or(self.spec.ttl_max_s()).filter(|_| is_new);
+        let ttl_s = self.spec.ttl_s().or(self.spec.ttl_max_s()).filter(|_| self.is_new_document());
         ttl_s.map_or(date, |ttl_s| {
             date.max(WallTime(self.wall.0.saturating_sub(1_000 * u64::from(ttl_s) / 2)))
         })
+    }
+
+    /// Returns whether the write creates its key, or replaces the whole document.
+    fn is_new_document(&self) -> bool {
+        self.is_absent(self.before) || self.content.map.get(&MARKER_FIELD.to_owned()).is_some()
     }
 
     /// Known dots do not prove a repetition, because a reused dot can carry a greater value.
@@ -217,6 +300,16 @@ fn has_only_values(body: &Body, test: impl Fn(&Value) -> bool) -> bool {
     is_register && register.iter().all(|(_, entry)| test(&entry.value))
 }
 
+/// Returns whether a place or one of its fields has other content than values.
+fn has_edits(body: &Body) -> bool {
+    !has_only_values(&own_part(body), |_| true)
+        || body.map.iter().any(|(_, field)| has_edits(field))
+}
+
+fn field_at<'a>(body: &'a Body, path: &[String]) -> Option<&'a Body> {
+    path.iter().try_fold(body, |parent, name| parent.map.get(name))
+}
+
 fn is_empty_object(body: &Body) -> bool {
     has_only_values(body, |value| value.json_text() == Some("{}"))
 }
@@ -241,11 +334,20 @@ fn check_content(body: &Body, fields: &FieldSet, path: &mut Path) -> Result<(), 
                     rule.check_members(text, path)?;
                 }
                 rule.check(is_admitted(field, rule), json_bytes(field, measure), path)?;
+                check_numbers(field, path)?;
             }
         }
         path.pop();
     }
     Ok(())
+}
+
+/// Checks the numbers in a listed field, and in the fields inside it.
+fn check_numbers(field: &Body, path: &[String]) -> Result<(), WriteRefusal> {
+    for text in field.register.iter().filter_map(|(_, entry)| entry.value.json_text()) {
+        check_summable(text, path)?;
+    }
+    field.map.iter().try_for_each(|(_, inner)| check_numbers(inner, path))
 }
 
 fn is_admitted(field: &Body, rule: &FieldRule) -> bool {

@@ -8,7 +8,7 @@
 use serde::Serialize;
 
 use super::{GroupId, PUBLIC_ROLE};
-use crate::access::{Action, Grant, GroupStanding, Right, Rights, Verdict};
+use crate::access::{Action, ContentLimit, Grant, GroupStanding, Right, Rights, Verdict};
 use crate::address::{KeyspaceName, decode_part};
 use crate::client::{KeyspaceLayout, KeyspaceSpec};
 use crate::error::RequestError;
@@ -124,21 +124,25 @@ impl AccessCheck {
             .grants
             .into_iter()
             .filter(gives)
-            .min_by_key(|grant| grant.fields().is_some())
+            .min_by_key(|grant| grant.content.is_some())
     }
 
     /// Explains a refusal that no role could change, and names a grant that comes close.
     fn why_forbidden(&self, right: Right) -> String {
         let mut grants = self.rights.describe().grants;
         grants.extend(self.roles().flat_map(|role| self.with_role(role).describe().grants));
-        grants.retain(|grant| grant.allows(self.action(Right::Read)));
+        // An insert reads nothing, and so is compared without its keys.
+        grants.retain(|grant| {
+            let reading = Grant { right: Right::Read, ..grant.clone() };
+            reading.allows(self.action(Right::Read))
+        });
 
         if let Some(grant) = grants.iter().find(|grant| grant.allows(self.action(Right::Create))) {
             format!("`{grant}` covers this address, but does not include this right")
         } else if let Some(grant) =
-            grants.iter().find(|grant| grant.keys().is_some() && grant.right().includes(right))
+            grants.iter().find(|grant| grant.keys.is_some() && grant.right().includes(right))
         {
-            format!("`{grant}` covers only the keys with that prefix, in exactly that collection")
+            format!("`{grant}` covers only the keys of that form, in exactly that collection")
         } else {
             "no grant covers this address, in any role that the caller can have".into()
         }
@@ -171,8 +175,11 @@ impl AccessCheck {
 }
 
 fn cause(grant: &Grant, right: Right) -> String {
-    match grant.fields().filter(|_| right != Right::Read) {
-        Some(set) => format!("by `{grant}`, if that changes only the fields of `{set}`"),
+    match grant.content.as_ref().filter(|_| right != Right::Read) {
+        Some(ContentLimit::Files(rule)) => format!("by `{grant}`, for files that meet `{rule}`"),
+        Some(ContentLimit::Fields(set)) => {
+            format!("by `{grant}`, if that changes only the fields of `{set}`")
+        }
         None => format!("by `{grant}`"),
     }
 }

@@ -4,22 +4,32 @@
 //! A listed field of the type `atomic` is written whole, and has a set of its own for its members.
 //! Source: docs/guides/write-rules.md. Invariant: no listed field lies inside one of another type.
 
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Number, Value as Json};
 
+use super::UserId;
 use crate::access::WriteRefusal;
 use crate::document::element_json;
 use crate::json;
 use crate::object::{MARKER_FIELD, Operation, Patch, Path};
-use crate::query::FieldPath;
+use crate::query::{CHOICES_MAX, FieldPath, Term, is_summable};
+use crate::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 
 /// The fields that may be written in a document, or in one of its objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSet(BTreeMap<String, FieldEntry>);
+
+/// Who makes a write, and when it arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteOrigin {
+    /// The caller.
+    pub user: UserId,
+    /// The time of the node.
+    pub wall: WallTime,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FieldEntry {
@@ -36,6 +46,13 @@ pub(crate) struct FieldRule {
     max_bytes: Option<usize>,
     min: Option<Number>,
     max: Option<Number>,
+    /// The only values, or the only elements of an array.
+    one_of: Option<Vec<Json>>,
+    #[serde(default)]
+    required: bool,
+    /// What the types `user` and `time` compare with.
+    #[serde(skip)]
+    writer: Option<WriteOrigin>,
     /// The fields that are listed inside an atomic one.
     #[serde(skip)]
     members: FieldSet,
@@ -48,6 +65,10 @@ enum FieldType {
     Number,
     Integer,
     Boolean,
+    /// The id of the writer.
+    User,
+    /// Milliseconds since 1970, at most a minute ahead of the node.
+    Time,
     Array,
     Object,
     Atomic,
@@ -70,7 +91,10 @@ impl FieldSet {
                 .or_insert_with(|| FieldEntry::Parent(Self::default()))
             {
                 FieldEntry::Parent(inner) => inner,
-                FieldEntry::Listed(rule) if rule.is_atomic() => &mut rule.members,
+                FieldEntry::Listed(outer) if outer.is_atomic() && rule.required => {
+                    return Err("the members of an atomic field cannot be required, because they differ between its variants".into());
+                }
+                FieldEntry::Listed(outer) if outer.is_atomic() => &mut outer.members,
                 FieldEntry::Listed(_) => return Err(NESTED.into()),
             };
         }
@@ -83,6 +107,60 @@ impl FieldSet {
 
     pub(crate) fn get(&self, name: &str) -> Option<&FieldEntry> {
         self.0.get(name)
+    }
+
+    /// Returns whether some field has the type `user` or `time`.
+    pub(crate) fn depends_on_writer(&self) -> bool {
+        self.0.values().any(|entry| match entry {
+            FieldEntry::Parent(inner) => inner.depends_on_writer(),
+            FieldEntry::Listed(rule) => {
+                let kind = rule.items.unwrap_or(rule.kind);
+                matches!(kind, FieldType::User | FieldType::Time)
+                    || rule.members.depends_on_writer()
+            }
+        })
+    }
+
+    pub(crate) fn bind(&mut self, writer: WriteOrigin) {
+        for entry in self.0.values_mut() {
+            match entry {
+                FieldEntry::Parent(inner) => inner.bind(writer),
+                FieldEntry::Listed(rule) => {
+                    rule.writer = Some(writer);
+                    rule.members.bind(writer);
+                }
+            }
+        }
+    }
+
+    /// Returns the paths of the required fields.
+    pub(crate) fn required_paths(&self) -> Vec<Path> {
+        let mut paths = Vec::new();
+        for (name, entry) in &self.0 {
+            let below = match entry {
+                FieldEntry::Parent(inner) => inner.required_paths(),
+                FieldEntry::Listed(rule) if rule.required => vec![Path::new()],
+                FieldEntry::Listed(_) => continue,
+            };
+            for mut path in below {
+                path.insert(0, name.clone());
+                paths.push(path);
+            }
+        }
+        paths
+    }
+
+    /// Checks that a JSON object that has passed `check_json` has all required fields.
+    pub(crate) fn check_has_required(&self, text: &str) -> Result<(), WriteRefusal> {
+        for path in self.required_paths() {
+            let mut value = text;
+            for name in &path {
+                let members = json::members(value, FIELDS_COUNT_MAX).unwrap_or_default();
+                let member = members.into_iter().find(|(found, _)| found == name);
+                (_, value) = member.ok_or_else(|| WriteRefusal::required(&path))?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the parents as nested JSON objects: `{"place":{}}` for `place.city`.
@@ -147,6 +225,9 @@ impl FieldSet {
                 rule.check_operation(part, field)?
             } else {
                 rule.check(rule.admits_fields(), 0, field)?;
+                if let Some(text) = part.value().and_then(|value| value.json_text()) {
+                    check_summable(text, field)?;
+                }
                 inner.iter().map(|name| name.len() + MEMBER_BYTES).sum::<usize>()
                     + part.bytes_count()
             };
@@ -197,30 +278,88 @@ impl FieldRule {
             )
         };
         if rule.items.is_some_and(|items| rule.kind != FieldType::Array || is_nested(items)) {
-            Err("`items` is for an array, and is string, number, integer or boolean".into())
+            Err("`items` is for an array, and is string, number, integer, boolean, user or time"
+                .into())
         } else if rule.has_bounds() && !matches!(rule.kind, FieldType::Number | FieldType::Integer)
         {
             Err("`min` and `max` are for a number or an integer".into())
         } else if rule.min.as_ref().is_some_and(|min| !rule.is_within_bounds(&min.to_string())) {
             Err("`min` is greater than `max`".into())
+        } else if rule.required && rule.admits_fields() {
+            // Two concurrent patches could each remove a part of it.
+            Err("an object cannot be `required`; list the fields inside it, and require one of those".into())
         } else {
-            Ok(rule)
+            rule.check_choices().map(|()| rule)
         }
     }
 
-    /// Returns whether a compact text is valid JSON with the type and the bounds of this field, or
-    /// `null`.
+    /// Checks the setting `one_of`.
+    fn check_choices(&self) -> Result<(), String> {
+        let Some(choices) = &self.one_of else { return Ok(()) };
+        let kind = self.items.unwrap_or(self.kind);
+        let is_plain = matches!(
+            kind,
+            FieldType::String | FieldType::Number | FieldType::Integer | FieldType::Boolean
+        );
+        if !is_plain {
+            Err("`one_of` is for a string, number, integer or boolean, or an array with such `items`".into())
+        } else if !(1..=CHOICES_MAX).contains(&choices.len()) {
+            Err(format!("`one_of` lists 1 to {CHOICES_MAX} values"))
+        } else if let Some(wrong) =
+            choices.iter().find(|one| !self.includes(kind, &one.to_string()))
+        {
+            Err(format!("{wrong} in `one_of` has another type than the field"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns whether a compact text is valid JSON that meets this rule. `null` does, unless the
+    /// field is required.
     pub(crate) fn admits(&self, text: &str) -> bool {
-        let has_items = |items: FieldType| {
-            let mut all_fit = true;
-            json::each_element(text, &mut |item| all_fit &= items.includes(item)).is_ok() && all_fit
+        if text == "null" {
+            return !self.required;
+        }
+        if serde_json::from_str::<IgnoredAny>(text).is_err() || !self.includes(self.kind, text) {
+            return false;
+        }
+        let Some(items) = self.items else {
+            return self.is_within_bounds(text) && self.is_choice(text);
         };
-        let fits = || {
-            self.kind.includes(text)
-                && self.is_within_bounds(text)
-                && self.items.is_none_or(has_items)
-        };
-        serde_json::from_str::<IgnoredAny>(text).is_ok() && (text == "null" || fits())
+
+        let mut all_fit = true;
+        let read = json::each_element(text, &mut |item| {
+            all_fit &= self.includes(items, item) && self.is_choice(item);
+        });
+        read.is_ok() && all_fit
+    }
+
+    /// Returns whether valid JSON without white space around it has a type.
+    fn includes(&self, kind: FieldType, value: &str) -> bool {
+        match kind {
+            FieldType::String => value.starts_with('"'),
+            FieldType::Number => value.parse::<f64>().is_ok_and(f64::is_finite),
+            FieldType::Integer => value.parse::<i64>().is_ok(),
+            FieldType::Boolean => matches!(value, "true" | "false"),
+            FieldType::User => {
+                self.writer.is_some_and(|writer| value == json::quoted(&writer.user.to_string()))
+            }
+            FieldType::Time => self.writer.is_some_and(|writer| {
+                let latest = writer.wall.0.saturating_add(CLOCK_AHEAD_MS_MAX);
+                value.parse::<u64>().is_ok_and(|time| time <= latest)
+            }),
+            FieldType::Array => value.starts_with('['),
+            FieldType::Object => value.starts_with('{'),
+            // The variant of an enum is its name, if it has no data.
+            FieldType::Atomic => value.starts_with(['{', '"']),
+            FieldType::Any => true,
+        }
+    }
+
+    fn is_choice(&self, value: &str) -> bool {
+        let Some(choices) = &self.one_of else { return true };
+        let term = Term::from_json(value);
+        choices.iter().any(|choice| Term::from_json(&choice.to_string()) == term)
     }
 
     const fn is_atomic(&self) -> bool {
@@ -230,6 +369,7 @@ impl FieldRule {
     /// Checks a compact JSON value that is written to the field at `path`.
     fn check_value(&self, text: &str, path: &mut Path) -> Result<(), WriteRefusal> {
         self.check(self.admits(text), measure(text), path)?;
+        check_summable(text, path)?;
         self.check_members(text, path)
     }
 
@@ -259,7 +399,10 @@ impl FieldRule {
             Operation::Delete
             | Operation::Disable
             | Operation::SetClear
-            | Operation::CounterReset => return Ok(0),
+            | Operation::CounterReset => {
+                // Each of these removes the field.
+                return if self.required { Err(WriteRefusal::required(path)) } else { Ok(0) };
+            }
             Operation::MapUpdate { .. } | Operation::MapRemove { .. } | Operation::Patch(_) => {
                 return Err(WriteRefusal::NoDocument);
             }
@@ -280,7 +423,9 @@ impl FieldRule {
 
     /// Returns whether the field takes additions. Concurrent ones could leave any bounds.
     pub(crate) fn admits_additions(&self) -> bool {
-        self.kind.includes("0") && !self.has_bounds()
+        let is_numeric =
+            matches!(self.kind, FieldType::Number | FieldType::Integer | FieldType::Any);
+        is_numeric && !self.has_bounds() && self.one_of.is_none()
     }
 
     /// Refuses content at `path` that is not admitted, or has too many bytes.
@@ -296,44 +441,56 @@ impl FieldRule {
         let mut parts = vec![format!("type {:?}", self.kind)];
         parts.extend(self.is_atomic().then(|| "marked as atomic".to_owned()));
         parts.extend(self.items.map(|items| format!("items {items:?}")));
+        match self.items.unwrap_or(self.kind) {
+            FieldType::User => parts.push("the id of the writer".to_owned()),
+            FieldType::Time => {
+                parts.push("milliseconds since 1970 that are at most a minute ahead".to_owned())
+            }
+            FieldType::String
+            | FieldType::Number
+            | FieldType::Integer
+            | FieldType::Boolean
+            | FieldType::Array
+            | FieldType::Object
+            | FieldType::Atomic
+            | FieldType::Any => {}
+        }
         parts.extend(self.min.as_ref().map(|min| format!("min {min}")));
         parts.extend(self.max.as_ref().map(|max| format!("max {max}")));
         parts.extend(self.has_bounds().then(|| "no additions".to_owned()));
         parts.extend(self.max_bytes.map(|max| format!("at most {max} bytes")));
-        Err(WriteRefusal::InvalidContent {
-            field: WriteRefusal::name(path),
-            rule: parts.join(", ").to_lowercase(),
-        })
+        parts.extend(self.required.then(|| "required".to_owned()));
+
+        // The names of the types are lowered, but not the choices.
+        let mut rule = parts.join(", ").to_lowercase();
+        if let Some(choices) = &self.one_of {
+            rule += &format!(", one of {}", json::array(choices.iter().map(Json::to_string)));
+        }
+        Err(WriteRefusal::InvalidContent { field: WriteRefusal::name(path), rule })
     }
 
     const fn has_bounds(&self) -> bool {
         self.min.is_some() || self.max.is_some()
     }
 
+    /// Compares exact decimals, as queries do.
     fn is_within_bounds(&self, number: &str) -> bool {
-        let compare = |bound: &Number| match (number.parse::<i64>(), bound.as_i64()) {
-            (Ok(number), Some(bound)) => Some(number.cmp(&bound)),
-            _ => number.parse::<f64>().ok()?.partial_cmp(&bound.as_f64()?),
-        };
-        self.min.as_ref().is_none_or(|min| compare(min).is_some_and(Ordering::is_ge))
-            && self.max.as_ref().is_none_or(|max| compare(max).is_some_and(Ordering::is_le))
+        if !self.has_bounds() {
+            return true;
+        }
+        let value = Term::from_json(number);
+        let exact = |bound: &Number| Term::from_json(&bound.to_string());
+        self.min.as_ref().is_none_or(|min| value >= exact(min))
+            && self.max.as_ref().is_none_or(|max| value <= exact(max))
     }
 }
 
-impl FieldType {
-    /// Returns whether valid JSON without white space around it has this type.
-    fn includes(self, value: &str) -> bool {
-        match self {
-            Self::String => value.starts_with('"'),
-            Self::Number => value.parse::<f64>().is_ok_and(f64::is_finite),
-            Self::Integer => value.parse::<i64>().is_ok(),
-            Self::Boolean => matches!(value, "true" | "false"),
-            Self::Array => value.starts_with('['),
-            Self::Object => value.starts_with('{'),
-            // The variant of an enum is its name, if it has no data.
-            Self::Atomic => value.starts_with(['{', '"']),
-            Self::Any => true,
-        }
+/// Refuses a JSON value of the field at `path` with a number that would make its sums fail.
+pub(crate) fn check_summable(text: &str, path: &[String]) -> Result<(), WriteRefusal> {
+    if is_summable(text) {
+        Ok(())
+    } else {
+        Err(WriteRefusal::Unsummable { field: WriteRefusal::name(path) })
     }
 }
 

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::FileRule;
+
 /// A policy that has not been validated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -27,9 +29,12 @@ pub struct PolicyFile {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub group: BTreeMap<String, BTreeMap<String, Vec<String>>>,
     /// Up to 64 field sets for `fields=NAME`. Each has up to 256 paths, with a type or a table of
-    /// `type`, `items`, `max_bytes`, `min` and `max`.
+    /// `type`, `items`, `max_bytes`, `min`, `max`, `one_of` and `required`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub fields: BTreeMap<String, BTreeMap<String, serde_json::Value>>,
+    /// The rules for `files=NAME`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub files: BTreeMap<String, FileRule>,
 }
 
 /// An OpenID Connect provider, and the rights of its users.
@@ -55,6 +60,9 @@ pub struct Issuer {
     /// For each kind of group, how many one user may ever create.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub create: BTreeMap<String, u32>,
+    /// The kinds of groups that its users may join without an invitation, each with their role.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub join: BTreeMap<String, String>,
     /// The share of a busy node that all its users have together; 1 to 10,000, by default 100.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight: Option<u16>,

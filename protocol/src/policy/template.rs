@@ -9,8 +9,11 @@
 use bytes::Bytes;
 
 use super::identity::split_id;
+use super::keys::KeysTemplate;
 use super::{ACCESS_KEYSPACE, GroupId, UserId};
-use crate::access::{Action, FIELDS_MARK, Grant, KEYS_MARK, Right, is_within, split_option};
+use crate::access::{
+    Action, ContentLimit, Grant, KEYS_MARK, KeyPattern, Right, is_within, split_option,
+};
 use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KeyspaceName};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,10 +22,8 @@ pub(crate) struct Template {
     pub(crate) keyspace: KeyspaceName,
     /// Empty for the whole keyspace.
     segments: Vec<TemplateSegment>,
-    /// The texts before and after `{user}` in `keys=`.
-    keys: Option<(String, String)>,
-    /// The name in `fields=`.
-    pub(super) fields: Option<String>,
+    keys: Option<KeysTemplate>,
+    pub(super) content: Option<ContentLimit>,
 }
 
 /// Equal placeholders draw their values from the same source.
@@ -52,9 +53,9 @@ pub(crate) struct Bindings<'a> {
 
 impl Template {
     pub(super) fn parse(text: &str, section: PolicySection<'_>) -> Result<Self, String> {
-        let (text, fields) = split_option(text, FIELDS_MARK);
-        if fields.is_some_and(|name| name.contains(KEYS_MARK)) {
-            return Err("write `keys=` before `fields=`".into());
+        let (text, content) = ContentLimit::split_from(text);
+        if content.as_ref().is_some_and(|limit| limit.name().contains(KEYS_MARK)) {
+            return Err("write `keys=` before `fields=` or `files=`".into());
         }
         let (text, keys) = split_option(text, KEYS_MARK);
         if text.contains(" key=") {
@@ -64,9 +65,10 @@ impl Template {
             Some(("read" | "delete", _)) if keys.is_some() => {
                 return Err("`keys=` limits only writes".into());
             }
-            Some(("read" | "delete", _)) if fields.is_some() => {
-                return Err("`fields=` limits only writes".into());
+            Some(("read" | "delete", _)) if content.is_some() => {
+                return Err("`fields=` and `files=` limit only writes".into());
             }
+            Some(("insert", scope)) => (Right::Insert, scope),
             Some(("create", scope)) => (Right::Create, scope),
             Some(("read", scope)) => (Right::Read, scope),
             Some(("delete", scope)) => (Right::Delete, scope),
@@ -74,7 +76,12 @@ impl Template {
             Some(("admin", _)) => {
                 return Err("a policy cannot grant `admin`; create a token for that".into());
             }
-            _ => return Err("a grant begins with `read:`, `create:`, `delete:` or `write:`".into()),
+            _ => {
+                return Err(
+                    "a grant begins with `read:`, `insert:`, `create:`, `delete:` or `write:`"
+                        .into(),
+                );
+            }
         };
         let (keyspace, collection) =
             scope.split_once('/').map_or((scope, None), |(name, rest)| (name, Some(rest)));
@@ -95,11 +102,24 @@ impl Template {
             right,
             keyspace,
             segments,
-            keys: keys.map(parse_keys).transpose()?,
-            fields: fields.map(String::from),
+            keys: keys.map(KeysTemplate::parse).transpose()?,
+            content,
         };
         template.check_placeholders(section)?;
+        template.check_files()?;
         Ok(template)
+    }
+
+    fn check_files(&self) -> Result<(), &'static str> {
+        if !matches!(self.content, Some(ContentLimit::Files(_))) {
+            Ok(())
+        } else if self.right == Right::Insert {
+            Err("an upload reads its chunks; use `create:` or `write:`")
+        } else if self.keys.as_ref().is_some_and(|keys| !keys.is_prefix()) {
+            Err("the keys of a file have only their beginning in common; use `keys={user}:`")
+        } else {
+            Ok(())
+        }
     }
 
     fn check_placeholders(&self, section: PolicySection<'_>) -> Result<(), &'static str> {
@@ -151,18 +171,28 @@ impl Template {
             .collect::<Option<Vec<_>>>()?
             .join(":");
         let keys = match &self.keys {
-            Some((before, after)) => format!("{before}{}{after}", bindings.user?),
-            None => String::new(),
+            Some(keys) => Some(keys.pattern(bindings.user?)),
+            None => None,
         };
-        let present = |text: String| (!text.is_empty()).then(|| Bytes::from(text));
-        (collection.len() <= COLLECTION_BYTES_MAX && keys.len() <= KEY_BYTES_MAX).then(|| Grant {
+        let fits = collection.len() <= COLLECTION_BYTES_MAX
+            && keys.as_ref().is_none_or(|keys| keys.bytes_min() <= KEY_BYTES_MAX);
+        fits.then(|| Grant {
             right: self.right,
             keyspace: Some(self.keyspace.clone()),
-            collection: present(collection),
-            keys: present(keys),
-            fields: self.fields.clone(),
+            collection: (!collection.is_empty()).then(|| Bytes::from(collection)),
+            keys,
+            content: self.content.clone(),
             is_exact: self.is_exact(),
         })
+    }
+
+    /// Returns the `keys=` of a user.
+    pub(crate) fn key_pattern(&self, user: UserId) -> Option<KeyPattern> {
+        Some(self.keys.as_ref()?.pattern(user))
+    }
+
+    pub(crate) fn has_time(&self) -> bool {
+        self.keys.as_ref().is_some_and(|keys| keys.has_time)
     }
 
     /// Returns the collection of a role's template up to `{group}`.
@@ -182,9 +212,10 @@ impl Template {
             return None;
         }
         let owned = self.keys.as_ref().filter(|_| action.right != Right::Read);
-        if let Some((before, after)) = owned {
-            strip_user(action.key?.strip_prefix(before.as_bytes())?, user)?
-                .strip_prefix(after.as_bytes())?;
+        if let Some(keys) = owned
+            && !keys.matches(action.key?, user?)
+        {
+            return None;
         }
 
         let mut rest = action.collection?;
@@ -204,28 +235,31 @@ impl Template {
                 TemplateSegment::Claim { .. } => return None,
             };
         }
-        let is_exact = owned.is_some() || (action.right.is_writing() && self.is_exact());
+        let is_exact = (owned.is_some() || action.right.is_writing()) && self.is_exact();
         found.filter(|_| if is_exact { rest.is_empty() } else { is_within(b"", rest) })
     }
 
     /// Returns whether the template writes a collection of a group. It writes none below, where no
-    /// admin would look.
+    /// admin would look. An insert does, because it cannot name the inbox of each member.
     fn is_exact(&self) -> bool {
-        self.right.is_writing()
+        matches!(self.right, Right::Create | Right::Write)
             && self.segments.iter().any(|one| matches!(one, TemplateSegment::Group { .. }))
     }
 
     fn gives(&self, right: Right) -> bool {
-        self.right.limited_by(self.fields.is_some()).includes(right)
+        self.right.limited_by(self.content.is_some()).includes(right)
     }
 
     /// Returns whether this template allows a user all that `limited` does, without its `create` or
     /// its `fields=`.
     pub(super) fn voids_limit_of(&self, limited: &Self) -> bool {
+        let reads_as_much = self.right != Right::Insert || limited.right == Right::Insert;
         let is_wider = self.right.includes(limited.right)
-            && (self.fields.is_none() || self.fields == limited.fields);
-        let is_same = self.right == limited.right && self.fields == limited.fields;
-        let is_exact = self.is_exact() || (self.keys.is_some() && !self.segments.is_empty());
+            && reads_as_much
+            && (self.content.is_none() || self.content == limited.content);
+        let is_same = self.right == limited.right && self.content == limited.content;
+        let is_exact = self.right != Right::Insert
+            && (self.is_exact() || (self.keys.is_some() && !self.segments.is_empty()));
         let reaches = if is_exact {
             limited.segments == self.segments
         } else {
@@ -243,7 +277,10 @@ impl Template {
     /// Returns whether this template reads all that any user reaches with `other`.
     pub(super) fn reads_all_of(&self, other: &Self) -> bool {
         let is_shared = !self.segments.contains(&TemplateSegment::User);
-        is_shared && self.keyspace == other.keyspace && other.segments.starts_with(&self.segments)
+        is_shared
+            && self.gives(Right::Read)
+            && self.keyspace == other.keyspace
+            && other.segments.starts_with(&self.segments)
     }
 
     /// Returns whether this template deletes all that any user writes with `other`.
@@ -280,21 +317,12 @@ impl Template {
 
     /// Returns whether this template lets a user write keys that `owned` reserves for other users.
     pub(super) fn bypasses_keys_of(&self, owned: &Self) -> bool {
-        let Some((theirs, _)) = &owned.keys else { return false };
-        let is_wider = owned.segments.starts_with(&self.segments);
-        let can_forge = match &self.keys {
-            None => is_wider,
-            Some((mine, _)) => {
-                // A longer text before the id matters only if it can pass for the beginning of an
-                // id.
-                let is_confusable = |long: &str, short: &str| {
-                    let rest = long.strip_prefix(short).unwrap_or_default();
-                    !rest.is_empty() && rest.bytes().take(32).all(|byte| byte.is_ascii_hexdigit())
-                };
-                is_wider && (is_confusable(mine, theirs) || is_confusable(theirs, mine))
-            }
-        };
-        can_forge && self.right.is_writing() && self.keyspace == owned.keyspace
+        let Some(theirs) = &owned.keys else { return false };
+        // An insert also writes the collections below its own.
+        let meets = owned.segments.starts_with(&self.segments)
+            || (owned.right == Right::Insert && self.segments.starts_with(&owned.segments));
+        let can_forge = self.keys.as_ref().is_none_or(|mine| mine.conflicts_with(theirs));
+        meets && can_forge && self.right.is_writing() && self.keyspace == owned.keyspace
     }
 }
 
@@ -353,21 +381,11 @@ fn split_segments(collection: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-fn parse_keys(text: &str) -> Result<(String, String), String> {
-    let is_valid = |part: &str| part.chars().all(|c| c == ':' || is_literal(c));
-    match text.split_once("{user}") {
-        Some((before, after)) if is_valid(before) && is_valid(after) => {
-            Ok((before.into(), after.into()))
-        }
-        _ => Err(format!("`keys=` must have `{{user}}` once, and otherwise only : {LITERALS}")),
-    }
-}
-
-fn is_literal(c: char) -> bool {
+pub(super) fn is_literal(c: char) -> bool {
     c.is_ascii_alphanumeric() || "_-.~@+".contains(c)
 }
 
-fn strip_user(text: &[u8], user: Option<UserId>) -> Option<&[u8]> {
+pub(super) fn strip_user(text: &[u8], user: Option<UserId>) -> Option<&[u8]> {
     split_id(text).filter(|(id, _)| Some(UserId(*id)) == user).map(|(_, rest)| rest)
 }
 
@@ -385,4 +403,4 @@ fn escape(value: &str) -> String {
     text
 }
 
-const LITERALS: &str = "A-Z a-z 0-9 _ - . ~ @ +";
+pub(super) const LITERALS: &str = "A-Z a-z 0-9 _ - . ~ @ +";

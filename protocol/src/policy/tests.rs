@@ -351,3 +351,54 @@ fn a_policy_with_an_invalid_setting_is_refused() {
     assert_eq!(example().revoke_within(), Duration::from_secs(2));
     assert_eq!(Policy::from_json(example().to_json()).map(Arc::new), Ok(example()));
 }
+
+#[test]
+fn no_two_grants_give_one_key_to_two_users_or_evade_its_time() {
+    for (one, other, is_valid) in [
+        ("write:app/c keys={time}*:{user}", "create:app/c keys={time}*:{user}", true),
+        ("write:app/c keys={time}*:{user}", "write:app/c keys=vote:{user}:", true),
+        ("write:app/c keys=a:*:{user}", "write:app/c keys=b:{user}", true),
+        ("insert:app/c keys=*:{user}", "delete:app/c:{user}", true),
+        ("write:app/c keys=*:{user}", "write:app/c keys={user}:", false),
+        ("write:app/c keys=*:{user}", "write:app/c keys=*:{user}:a", false),
+        ("write:app/c keys={time}*:{user}", "write:app/c keys=*:{user}", false),
+        ("write:app/c keys={time}*:{user}", "write:app/c keys=9{user}", false),
+        ("write:app/c keys={time}", "insert:app", false),
+        ("insert:app/c keys=*:{user}", "write:app/c:{user}", false),
+        ("write:app/c keys={user}*{user}", "read:app", false),
+        ("write:app/c keys=a*b", "read:app", false),
+        ("write:app/c keys={time}:{user}", "read:app", false),
+        ("write:app/c files=unknown", "read:app", false),
+    ] {
+        for grants in [[one, other], [other, one]] {
+            assert_eq!(with("issuer.main.grants", json!(grants)).is_ok(), is_valid, "{grants:?}");
+        }
+    }
+}
+
+#[test]
+fn only_a_lesser_role_of_a_known_kind_is_open() {
+    for (kind, role, is_valid) in [
+        ("project", "viewer", true),
+        ("project", "admin", false),
+        ("project", "public", false),
+        ("club", "viewer", false),
+    ] {
+        assert_eq!(with("issuer.main.join", json!({ kind: role })).is_ok(), is_valid, "{role}");
+    }
+}
+
+#[test]
+fn a_key_that_signs_inserts_signs_no_reads() {
+    let grant = |text: &str| text.parse::<Grant>().unwrap();
+    for (own, other, covers) in [
+        ("insert:app", "insert:app/a keys=*:b", true),
+        ("create:app", "insert:app", true),
+        ("insert:app", "create:app", false),
+        ("insert:app", "read:app", false),
+        ("write:app/a keys=*:b", "write:app/a keys=1:b", false),
+        ("write:app/a keys=b", "insert:app/a keys=b", false),
+    ] {
+        assert_eq!(grant(own).covers(&grant(other)), covers, "{own} {other}");
+    }
+}

@@ -15,7 +15,7 @@ use super::{
     ADMIN_ROLE, ANONYMOUS_TENANT, AnonymousLimits, Issuer, PUBLIC_ROLE, Policy, PolicyError,
     PolicyFile, issuer_tenant,
 };
-use crate::access::{LimitsChange, TenantLimits};
+use crate::access::{ContentLimit, LimitsChange, TenantLimits};
 use crate::address::KeyspaceName;
 
 /// The grants that were read so far, each with its setting and its text.
@@ -100,7 +100,7 @@ impl ParsedGrants {
                 let conflict = if new.overlaps(old) {
                     "a placeholder of one can name the collections of the other"
                 } else if new.bypasses_keys_of(old) || old.bypasses_keys_of(&new) {
-                    "one can write the keys that `keys=` of the other reserves for their owners"
+                    "one can write the keys that `keys=` of the other reserves for their owners, or limits in time"
                 } else {
                     continue;
                 };
@@ -178,19 +178,25 @@ fn resolve_roles(
     Ok(resolved)
 }
 
-/// Returns the field sets, and checks that the grants name no others.
+/// Returns the field sets, and checks that the tables exist that the grants name.
 fn field_sets(
     file: &PolicyFile,
     grants: &ParsedGrants,
 ) -> Result<BTreeMap<String, Arc<FieldSet>>, PolicyError> {
     for (setting, text, template) in &grants.0 {
-        if let Some(name) = template.fields.as_ref().filter(|name| !file.fields.contains_key(*name))
-        {
-            return Err(PolicyError::new(
-                setting,
-                format!("`{text}`: there is no `[fields.{name}]`"),
-            ));
-        }
+        let table = match &template.content {
+            Some(ContentLimit::Fields(name)) if !file.fields.contains_key(name) => {
+                format!("fields.{name}")
+            }
+            Some(ContentLimit::Files(name)) if !file.files.contains_key(name) => {
+                format!("files.{name}")
+            }
+            Some(_) | None => continue,
+        };
+        return Err(PolicyError::new(setting, format!("`{text}`: there is no `[{table}]`")));
+    }
+    for name in file.files.keys() {
+        check_name(&format!("files.{name}"), name)?;
     }
 
     check_count("fields", file.fields.len(), FIELD_SETS_COUNT_MAX, "field sets")?;
@@ -244,6 +250,14 @@ fn check_issuer(file: &PolicyFile, name: &str, issuer: &Issuer) -> Result<(), Po
             "require",
             "a value is a text, a number or a boolean; quote a name that contains dots",
         );
+    }
+    for (kind, role) in &issuer.join {
+        if !file.group.get(kind).is_some_and(|roles| roles.contains_key(role)) {
+            return invalid("join", &format!("there is no role `{role}` in `[group.{kind}]`"));
+        }
+        if role == ADMIN_ROLE || role == PUBLIC_ROLE {
+            return invalid("join", &format!("users cannot give themselves the role `{role}`"));
+        }
     }
     match issuer.create.keys().find(|kind| !file.group.contains_key(*kind)) {
         Some(kind) => invalid("create", &format!("there is no `[group.{kind}]`")),

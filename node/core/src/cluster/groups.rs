@@ -13,6 +13,8 @@
 //! admin or an operator. A change that is applied twice in a row succeeds twice and counts once, so
 //! that it can be retried.
 
+use std::collections::BTreeMap;
+
 use shoal_protocol::group::{
     AccessRow, GROUPS_COUNT_MAX, Group, GroupChange, GroupMember, GroupRefusal,
     INVITATIONS_COUNT_MAX, Invitation, InvitationId, MEMBERS_COUNT_MAX, RowChange, UserGroups,
@@ -48,11 +50,17 @@ pub(crate) fn apply(
                 .apply(change)?;
             check_admins(&mut group, needs_admin)?;
 
-            // Removed users are only remembered while an invitation from before their removal is
-            // open.
-            let needed_count = group.invitations.values().map(|open| open.removals_count).max();
-            group.removed.truncate(needed_count.map_or(0, usize::from));
-            Ok(group.encode())
+            Ok(encode_within_limit(group))
+        }
+        RowChange::Join { user, role } => {
+            let group = value.and_then(Group::decode).filter(|group| !group.is_deleted);
+            join(group.ok_or(GroupRefusal::Denied)?, *user, role.as_deref())
+                .map(encode_within_limit)
+        }
+        RowChange::Touch => {
+            let mut row = user_row();
+            row.changes_count += 1;
+            Ok(row.encode())
         }
         RowChange::Note { group, creation } => note(user_row(), *group, creation.as_ref(), wall),
         RowChange::Prune(denied) => {
@@ -81,6 +89,39 @@ fn create(value: Option<&Value>, kind: &str, by: Option<UserId>) -> Result<Value
         ..Group::default()
     }
     .encode())
+}
+
+/// Adds a user to a group that is open with this role. A member stays as it is.
+fn join(mut group: Group, user: UserId, role: Option<&str>) -> Result<Group, GroupRefusal> {
+    if group.role_of(user).is_some() {
+        return Ok(group);
+    }
+    let role = role.ok_or(GroupRefusal::Denied)?;
+    let may_be_removed = group.has_forgotten_removals || group.removed.contains(&user);
+    if may_be_removed && !Rule::RemovedUsersCannotJoin.is_broken() {
+        return Err(GroupRefusal::Removed);
+    }
+    if group.members.len() >= MEMBERS_COUNT_MAX {
+        return Err(GroupRefusal::TooManyMembers);
+    }
+    group.members.insert(user, GroupMember { role: role.into(), inviter: None });
+    Ok(group)
+}
+
+/// Encodes a group. If that is too large, it forgets the oldest removals, but none of those that an
+/// invitation can need.
+fn encode_within_limit(mut group: Group) -> Value {
+    let value = group.encode();
+    let excess_bytes = value.bytes.len().saturating_sub(ROW_BYTES_MAX);
+    let needed_count = usize::from(REMOVALS_COUNT_MAX);
+    if excess_bytes == 0 || group.removed.len() <= needed_count {
+        return value;
+    }
+
+    let kept_count = group.removed.len().saturating_sub(excess_bytes.div_ceil(size_of::<UserId>()));
+    group.removed.truncate(kept_count.max(needed_count));
+    group.has_forgotten_removals = true;
+    group.encode()
 }
 
 /// Checks that the caller may make a change. Most changes need an admin.
@@ -121,7 +162,7 @@ impl GroupEdit<'_> {
         let Group { members, invitations, is_public, is_deleted, removed, .. } = self.group;
         match change {
             GroupChange::Accept(secret) => return self.accept(secret.id()),
-            GroupChange::Invite { invitation, role, email, expires_in_s } => {
+            GroupChange::Invite { invitation, role, email, expires_in_s, uses_count } => {
                 invitations.entry(*invitation).or_insert_with(|| Invitation {
                     role: role.clone(),
                     inviter: self.by,
@@ -130,6 +171,7 @@ impl GroupEdit<'_> {
                         self.wall.0.saturating_add(u64::from(*expires_in_s) * 1_000),
                     ),
                     removals_count: 0,
+                    further_uses_count: uses_count.saturating_sub(1),
                 });
             }
             GroupChange::Withdraw(invitation) => _ = invitations.remove(invitation),
@@ -151,24 +193,17 @@ impl GroupEdit<'_> {
             }
             GroupChange::Remove(user) => {
                 // The member may have seen any link, and could use it with another account.
-                if members.remove(user).is_some() {
-                    invitations.retain(|_, open| open.email.is_some());
-                }
-                // The invitations that are still open must not admit this user again. That also
-                // holds for a user that has left just before, to avoid the removal.
-                if invitations.values().any(|open| admits(open, removed, *user)) {
-                    removed.insert(0, *user);
-                    invitations.retain(|_, open| open.removals_count < REMOVALS_COUNT_MAX);
-                    for open in invitations.values_mut() {
-                        open.removals_count += 1;
-                    }
-                }
+                // That also holds for one that has left just before, to avoid the removal.
+                members.remove(user);
+                invitations.retain(|_, open| open.email.is_some());
+                note_removal(removed, invitations, *user);
             }
             GroupChange::Leave => _ = members.remove(&self.by.ok_or(GroupRefusal::UnknownMember)?),
             GroupChange::Publish(is_on) => *is_public = *is_on,
             GroupChange::Delete => {
                 members.retain(|_, member| member.role == ADMIN_ROLE);
                 invitations.clear();
+                removed.clear();
                 *is_public = false;
                 *is_deleted = true;
             }
@@ -188,7 +223,7 @@ impl GroupEdit<'_> {
         }
 
         let open = group.invitations.get(&id).filter(|open| admits(open, &group.removed, user));
-        let Invitation { role, inviter, email, .. } =
+        let Invitation { role, inviter, email, further_uses_count, .. } =
             open.cloned().ok_or(GroupRefusal::InvitationInvalid)?;
         if email.is_some()
             && self.email != email.as_deref()
@@ -199,7 +234,9 @@ impl GroupEdit<'_> {
         if group.members.len() >= MEMBERS_COUNT_MAX {
             return Err(GroupRefusal::TooManyMembers);
         }
-        if !Rule::InvitationsAreUsedUp.is_broken() {
+        if let Some(open) = group.invitations.get_mut(&id).filter(|_| further_uses_count > 0) {
+            open.further_uses_count -= 1;
+        } else if !Rule::InvitationsAreUsedUp.is_broken() {
             group
                 .invitations
                 .retain(|other, open| *other != id && (email.is_none() || open.email != email));
@@ -207,6 +244,21 @@ impl GroupEdit<'_> {
         group.members.insert(user, GroupMember { role, inviter });
         Ok(())
     }
+}
+
+/// Moves a user to the front of the removed ones, so that no open invitation admits it.
+fn note_removal(
+    removed: &mut Vec<UserId>,
+    invitations: &mut BTreeMap<InvitationId, Invitation>,
+    user: UserId,
+) {
+    // An invitation that refuses the user already goes on refusing the same users.
+    for open in invitations.values_mut().filter(|open| admits(open, removed, user)) {
+        open.removals_count += 1;
+    }
+    invitations.retain(|_, open| open.removals_count <= REMOVALS_COUNT_MAX);
+    removed.retain(|other| *other != user);
+    removed.insert(0, user);
 }
 
 /// Returns whether a user was not removed since the invitation was made.
@@ -293,7 +345,7 @@ mod tests {
     fn invite(secret: usize, role: &str) -> GroupChange {
         let invitation = InvitationSecret(id(secret)).id();
         let email = Some("@".repeat(EMAIL_BYTES_MAX));
-        GroupChange::Invite { invitation, role: role.into(), email, expires_in_s: 1 }
+        GroupChange::Invite { invitation, role: role.into(), email, expires_in_s: 1, uses_count: 1 }
     }
 
     #[test]
@@ -347,7 +399,25 @@ mod tests {
 
         let many: Vec<_> = (1..=usize::from(REMOVALS_COUNT_MAX) + 1).map(remove).collect();
         let group = Group::decode(&after(&joined, &many).unwrap()).unwrap();
-        assert!(group.invitations.is_empty() && group.removed.is_empty());
+        assert!(group.invitations.is_empty());
+    }
+
+    #[test]
+    fn a_group_that_cannot_remember_all_removals_is_no_longer_open() {
+        let mut group =
+            Group::decode(&create(None, "channel", Some(UserId(id(0)))).unwrap()).unwrap();
+        let join = |user| RowChange::Join { user: UserId(id(user)), role: Some("member".into()) };
+        group.removed = (1..3_600).map(|user| UserId(id(user))).collect();
+        let mut value = apply(Some(&group.encode()), &join(9_000), NOW).unwrap();
+
+        for user in 3_600..3_700 {
+            value =
+                apply(Some(&value), &by(0, GroupChange::Remove(UserId(id(user)))), NOW).unwrap();
+            assert!(value.bytes.len() <= ROW_BYTES_MAX);
+        }
+        for user in [3_599, 3_699, 9_001] {
+            assert_eq!(apply(Some(&value), &join(user), NOW), Err(GroupRefusal::Removed));
+        }
     }
 
     #[test]

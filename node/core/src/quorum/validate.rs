@@ -17,6 +17,7 @@ use shoal_protocol::conditional::{Change, ConditionalWrite, Proposal};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, Partition};
 use shoal_protocol::object::{AuthorError, DecodeError, Object, SeenTotals};
+use shoal_protocol::policy::WriteOrigin;
 use shoal_protocol::time::Day;
 use shoal_protocol::transaction::{ActionKind, TransactionStep};
 
@@ -101,10 +102,19 @@ pub(crate) fn permit(
 
     let info = keyspace(cluster, subject.keyspace)?;
     let action = Action::of(request, &info.name);
-    let permission = granted.unwrap_or_else(|| rights.permission(request, action));
-    if let Permission::Restricted(restrictions) = &permission {
-        if restrictions.is_empty() {
-            return Err(rights.refusal(action));
+    let mut permission = granted.unwrap_or_else(|| rights.permission(request, action));
+    if permission == Permission::Restricted(Vec::new()) {
+        return Err(rights.refusal(action));
+    }
+    if !Rule::KeysHaveNoFutureTime.is_broken() {
+        rights.check_key_time(action, cluster.now.wall)?;
+    }
+
+    if let Permission::Restricted(restrictions) = &mut permission {
+        if let Some(user) = rights.user() {
+            for restriction in restrictions.iter_mut() {
+                restriction.bind(WriteOrigin { user: user.id, wall: cluster.now.wall });
+            }
         }
         if let DataRequest::Propose(proposal) | DataRequest::Step(proposal) = request
             && let Some(change) = restricted_change(proposal)?

@@ -138,6 +138,9 @@ impl NumberedTask {
                     self.write(cx, bound);
                 }
             }
+            // The right `insert` creates a key, but cannot read it. Any other caller gets this
+            // error again, for the write.
+            Err(RequestError::Forbidden { .. }) if !self.is_exact => self.write(cx, None),
             Err(error)
                 if error.is_retryable() && self.is_relaxed() && self.read_error.is_none() =>
             {

@@ -223,8 +223,7 @@ fn milliseconds(seconds: f64) -> WallTime {
     WallTime((seconds * 1_000.0) as u64)
 }
 
-const NO_JWT: &str =
-    "it is not a JSON Web Token; opaque and encrypted tokens of providers cannot be used";
+const NO_JWT: &str = "it is not a JSON Web Token, and does not begin with `shoal_`; a service needs the whole text that `shoal token create` has printed, and a user a token of its provider that is neither opaque nor encrypted";
 const OTHER_PURPOSE: &str = "it is neither an access token nor an ID token";
 /// Longest lifetime of a token, in ms. A single token cannot be revoked, only its signing key and
 /// thereby all of the key's tokens.

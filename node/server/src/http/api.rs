@@ -171,6 +171,7 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<RouteState>>)> {
         ("delete", "/v1/keyspaces/{name}/indexes/{index}", delete(indexes::drop_one)),
         ("get", "/v1/groups", get(groups::list)),
         ("post", "/v1/groups", post(groups::create)),
+        ("get", GROUP_CHANGES, get(groups::changes)),
         ("get", "/v1/groups/{group}", get(groups::show)),
         ("patch", "/v1/groups/{group}", patch(groups::publish)),
         ("delete", "/v1/groups/{group}", delete(groups::delete)),
@@ -342,6 +343,7 @@ const JSON: &str = "application/json";
 const DATA: &str = "/v1/data/";
 const QUERY: &str = "/v1/query/";
 const GROUPS: &str = "/v1/groups";
+const GROUP_CHANGES: &str = "/v1/groups/changes";
 const USERS: &str = "/v1/users";
 const BATCH: &str = "/v1/batch";
 const TRANSACTION: &str = "/v1/transaction";

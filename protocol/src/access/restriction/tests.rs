@@ -12,7 +12,7 @@ use crate::object::{
     Conflict, ContentType, Element, MARKER_FIELD, Mint, Numbered, Object, Operation, Patch, Value,
     bind, merge,
 };
-use crate::policy::{Policy, PolicyError};
+use crate::policy::{Policy, PolicyError, UserId};
 use crate::time::Hlc;
 
 const NOW: WallTime = WallTime(1 << 30);
@@ -259,10 +259,10 @@ fn no_form_of_write_changes_an_unlisted_field() {
         (at("state", Operation::CounterReset), "ChangesUnlisted"),
         (at("place", value("{}")), "InvalidContent"),
         (at(MARKER_FIELD, value("{}")), "ChangesUnlisted"),
-        (at(MARKER_FIELD, Operation::Delete), "ChangesUnlisted"),
+        (at(MARKER_FIELD, Operation::Delete), "DeletesUnlisted"),
         (patch(r#"{"place":null}"#), "ChangesUnlisted"),
         (put(r#"{"title":"b"}"#), "ChangesUnlisted"),
-        (Operation::Delete, "ChangesUnlisted"),
+        (Operation::Delete, "DeletesUnlisted"),
     ] {
         assert_eq!(
             judge(&fields(), &before, &delta(USER, &before, &operation)),
@@ -430,4 +430,169 @@ fn edits_of_a_consistent_key_meet_the_same_rules() {
     // Each member fits into `max_bytes`, but not all of them.
     let members = split(r#"{"extra":{"a":1,"b":2,"c":3}}"#, Nulls::Store, &[]).unwrap();
     assert_eq!(judge_parts(&fields(), members), ["InvalidContent"; 2]);
+}
+
+const ADA: UserId = UserId([0xad; 16]);
+
+/// Returns the restriction to these fields, for a write of `ADA`.
+fn listing(fields: Json) -> Restriction {
+    let set = Arc::clone(policy("write:app fields=f", fields).unwrap().field_set("f").unwrap());
+    let mut restriction = Restriction::Fields(set);
+    restriction.bind(WriteOrigin { user: ADA, wall: NOW });
+    restriction
+}
+
+#[test]
+fn a_value_meets_its_rule_exactly_and_cannot_break_a_sum() {
+    let restriction = listing(json!({
+        "score": { "type": "number", "min": 0, "max": 1.1 },
+        "any": "any",
+        "author": "user",
+        "at": "time",
+        "kind": { "type": "string", "one_of": ["a", "B"] },
+        "sizes": { "type": "array", "items": "number", "one_of": [1, 2.5] },
+    }));
+    let latest = NOW.0 + CLOCK_AHEAD_MS_MAX;
+    for (json, expected) in [
+        (r#"{"score":1.1}"#, "Ok"),
+        (r#"{"score":5e-324}"#, "Ok"),
+        (r#"{"score":1.1000000000000000000001}"#, "InvalidContent"),
+        (r#"{"score":-1e-340}"#, "InvalidContent"),
+        (r#"{"score":1e-500}"#, "Unsummable"),
+        (r#"{"any":[true,{"a":9e399}]}"#, "Unsummable"),
+        (r#"{"any":{"a":{"b":1e-500}}}"#, "Unsummable"),
+        (r#"{"any":["\\","\"1e-500"]}"#, "Ok"),
+        (&format!(r#"{{"author":"{ADA}"}}"#), "Ok"),
+        (&format!(r#"{{"author":"{}"}}"#, UserId([1; 16])), "InvalidContent"),
+        (&format!(r#"{{"at":{latest}}}"#), "Ok"),
+        (&format!(r#"{{"at":{}}}"#, latest + 1), "InvalidContent"),
+        (r#"{"kind":"B","sizes":[1.0,2.5]}"#, "Ok"),
+        (r#"{"kind":"b"}"#, "InvalidContent"),
+        (r#"{"sizes":[1,3]}"#, "InvalidContent"),
+    ] {
+        let parts = split(json, Nulls::Store, &[]).unwrap();
+        assert_eq!(judge_parts(&restriction, parts), [expected; 2], "{json}");
+    }
+    let addition = vec![(vec!["at".to_owned()], Operation::CounterAdd { by: 1 })];
+    assert_eq!(judge_parts(&restriction, addition), ["InvalidContent"; 2]);
+}
+
+#[test]
+fn a_put_has_each_required_field_and_no_patch_removes_one() {
+    let of_object = json!({ "a": { "type": "object", "required": true } });
+    assert!(policy("write:app fields=f", of_object).is_err());
+
+    let restriction = listing(json!({ "a.b": { "type": "string", "required": true }, "c": "any" }));
+    let whole = r#"{"a":{"b":"x"}}"#;
+    let absent = Object::default();
+    let complete = served(&absent, &put(whole));
+    let lacking = served(&absent, &put(r#"{"c":1}"#));
+    for (before, operation, expected) in [
+        (&absent, put(whole), "Ok"),
+        (&absent, put(r#"{"c":1}"#), "Required"),
+        (&absent, put(r#"{"a":{"b":null}}"#), "InvalidContent"),
+        (&complete, put(r#"{"c":1}"#), "Required"),
+        (&complete, patch(whole), "Ok"),
+        (&complete, patch(r#"{"c":1}"#), "Ok"),
+        (&complete, patch(r#"{"a":{"b":null}}"#), "Required"),
+        (&complete, patch(r#"{"a":null}"#), "Required"),
+        (&complete, Operation::Delete, "Ok"),
+        (&lacking, patch(r#"{"c":2}"#), "Ok"),
+    ] {
+        assert_eq!(
+            judge(&restriction, before, &delta(USER, before, &operation)),
+            expected,
+            "{operation:?}"
+        );
+    }
+
+    // A modified client removes one of two concurrent values, as another write of its own could
+    // remove the other.
+    let other = delta(Actor::session(20_000, 3), &absent, &patch(whole));
+    let removal = delta(USER, &other, &patch(r#"{"a":{"b":null}}"#));
+    assert_eq!(judge(&restriction, &merge(&complete, &other), &removal), "Required");
+
+    for (json, expected) in [(whole, "Ok"), (r#"{"a":{}}"#, "Required")] {
+        let create = Change::Put { value: Value::json(json), condition: Condition::Absent };
+        assert_eq!(name(restriction.check_change(&create, &SPEC, NOW)), expected);
+    }
+    for operation in
+        [Operation::Delete, Operation::Disable, Operation::SetClear, Operation::CounterReset]
+    {
+        let removal = vec![(vec!["a".to_owned(), "b".to_owned()], operation)];
+        assert_eq!(judge_parts(&restriction, removal)[1], "Required");
+    }
+}
+
+#[test]
+fn a_required_value_cannot_expire_before_its_document() {
+    let Restriction::Fields(fields) =
+        listing(json!({ "a": { "type": "string", "required": true } }))
+    else {
+        panic!("no fields")
+    };
+    let before = served(&Object::default(), &put(r#"{"a":"x"}"#));
+    for (end_ms, expected) in [(None, "Ok"), (Some(NOW.0 + 1), "Required"), (Some(1), "Required")] {
+        let value = Value { expires_at: end_ms.map(WallTime), ..Value::json(r#""y""#) };
+        let delta = delta(USER, &before, &at("a", Operation::Replace { value }));
+        let trial = TrialWrite::new(&before, &delta, &SPEC, NOW);
+        assert_eq!(name(trial.check_fields(&fields)), expected);
+    }
+}
+
+#[test]
+fn a_caller_that_cannot_read_does_not_write_over_a_deleted_counter() {
+    let counted = served(&Object::default(), &Operation::CounterAdd { by: 77 });
+    let deleted = served(&counted, &Operation::Delete);
+    let write = delta(USER, &deleted, &value("1"));
+    assert_eq!(judge(&CREATE, &deleted, &write), "Ok");
+    assert_eq!(judge(&Restriction::Insert(None), &deleted, &write), "Exists");
+}
+
+#[test]
+fn no_edit_outlives_the_ttl() {
+    let restriction = listing(json!({ "a": "any" }));
+    let edits = [
+        Operation::SetAdd { element: Element::Text("x".into()) },
+        Operation::CounterAdd { by: 1 },
+        Operation::Enable,
+    ];
+    for (conflict, expected) in [(Conflict::Lww, "LastingEdit"), (Conflict::DeleteWins, "Ok")] {
+        let spec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(conflict))
+            .with_ttl(Some(60));
+        let mut creation = put("{}");
+        spec.prepare(&mut creation, NOW).unwrap();
+        let before = served(&Object::default(), &creation);
+        for edit in edits.clone() {
+            let delta = delta(USER, &before, &at("a", edit));
+            let trial = TrialWrite::new(&before, &delta, &spec, NOW);
+            assert_eq!(name(restriction.check(&trial)), expected);
+        }
+    }
+}
+
+#[test]
+fn no_chunk_ends_beyond_the_size_of_its_file() {
+    let rule = FileRule { max_bytes: 262_154, types: Some(vec!["image/png".into()]) };
+    let chunk = |bytes: usize| Value { bytes: vec![0; bytes].into(), ..Value::json("") };
+    let manifest = |size: u32, kind: &str, name: &str| {
+        Value::json(json!({ "size": size, "type": kind, "name": name }).to_string())
+    };
+    for (key, value, expected) in [
+        ("s~u~0000", chunk(262_144), "Ok"),
+        ("s~u~0000", chunk(262_145), "NoFile"),
+        ("s~u~0001", chunk(10), "Ok"),
+        ("s~u~0001", chunk(11), "FileSize"),
+        ("s~u~x", chunk(1), "NoFile"),
+        ("s", chunk(1), "NoFile"),
+        ("s", manifest(262_154, "image/png", "a"), "Ok"),
+        ("s", manifest(262_155, "image/png", "a"), "FileSize"),
+        ("s", manifest(1, "text/html", "a"), "FileType"),
+        ("s", manifest(1, "image/png", &"a".repeat(9_000)), "NoFile"),
+    ] {
+        let restriction = Restriction::File { rule: rule.clone(), key: key.into() };
+        let absent = Object::default();
+        let delta = delta(USER, &absent, &Operation::Put { value });
+        assert_eq!(judge(&restriction, &absent, &delta), expected, "{key}");
+    }
 }

@@ -75,9 +75,26 @@ impl Teams {
 
         let file = json!({
             "revoke_within": revoke_within.map(|time| format!("{}ms", time.as_millis())),
-            "issuer": { "main": { "url": ISSUER, "audience": "sim", "create": { "project": 1_000, "club": 1 } } },
-            "fields": { "draft": { "title": "string", "place.city": "string", "extra": "any" } },
+            "issuer": { "main": {
+                "url": ISSUER,
+                "audience": "sim",
+                "create": { "project": 1_000, "club": 1, "channel": 100 },
+                "join": { "channel": "member" },
+                "grants": [
+                    "insert:app/inbox keys={time}*:{user}",
+                    "insert:stock/inbox keys={time}*:{user}",
+                    "delete:app/inbox:{user}",
+                ],
+            } },
+            "fields": {
+                "draft": { "title": "string", "place.city": "string", "extra": "any" },
+                "message": { "text": { "type": "string", "required": true }, "author": "user", "at": "time" },
+            },
             "group": {
+                "channel": {
+                    "member": ["write:app/channel:{group} keys={time}*:{user} fields=message"],
+                    "admin": ["member", "delete:app/channel:{group}"],
+                },
                 "club": { "admin": ["write:app/club:{group}"] },
                 "project": {
                     "public": ["read:app/project:{group}"],
@@ -249,6 +266,7 @@ pub fn invitation(secret: InvitationSecret, role: &str) -> GroupChange {
         role: role.into(),
         email: None,
         expires_in_s: 3_600,
+        uses_count: 1,
     }
 }
 

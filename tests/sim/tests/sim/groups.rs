@@ -2,6 +2,7 @@
 //! each rule that it names.
 
 mod checks;
+mod communities;
 mod restricted;
 mod transactions;
 
@@ -252,15 +253,26 @@ fn a_removed_member_does_not_return_by_a_spare_link() {
         let spare = teams.invite(ADA, group, "editor");
         let addressed = teams.secret();
         let email = Some("bob@example.com".into());
-        let invite =
-            Invite { invitation: addressed.id(), role: "viewer".into(), email, expires_in_s: 60 };
+        let invite = Invite {
+            invitation: addressed.id(),
+            role: "viewer".into(),
+            email,
+            expires_in_s: 60,
+            uses_count: 1,
+        };
         expect(teams, ADA, change(group, invite), "ok")?;
         expect(teams, BOB, change(group, Remove(user_id(BOB))), "ok")?;
         same(show(teams, ADA, group).invitations.len(), 2)?;
 
         expect(teams, ADA, change(group, Remove(user_id(EVE))), "ok")?;
         expect(teams, EVE, change(group, Accept(spare)), "invitation_invalid")?;
-        expect(teams, BOB, change(group, Accept(addressed)), "ok")
+        expect(teams, BOB, change(group, Accept(addressed)), "ok")?;
+
+        // Leaving just before the removal does not save a link for another account.
+        teams.invite(ADA, group, "editor");
+        expect(teams, BOB, change(group, Leave), "ok")?;
+        expect(teams, ADA, change(group, Remove(user_id(BOB))), "ok")?;
+        same(show(teams, ADA, group).invitations.len(), 0)
     });
 }
 
@@ -293,6 +305,7 @@ fn a_link_admits_one_user_once_before_its_end_and_with_its_address() {
                             role: "viewer".into(),
                             email,
                             expires_in_s,
+                            uses_count: 1,
                         },
                     ),
                 );

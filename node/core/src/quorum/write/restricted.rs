@@ -119,11 +119,12 @@ impl Write {
         Restriction::check_any(&pending.restrictions, |restriction| {
             match restriction.check(&trial) {
                 Err(WriteRefusal::Exists) if Rule::CreatesNeedAbsentKeys.is_broken() => Ok(()),
-                Err(WriteRefusal::ChangesUnlisted { .. })
-                    if Rule::UnlistedFieldsStay.is_broken() =>
-                {
+                Err(WriteRefusal::Required { .. }) if Rule::RequiredFieldsStay.is_broken() => {
                     Ok(())
                 }
+                Err(
+                    WriteRefusal::ChangesUnlisted { .. } | WriteRefusal::DeletesUnlisted { .. },
+                ) if Rule::UnlistedFieldsStay.is_broken() => Ok(()),
                 Ok(()) if lacks_events && *restriction != Restriction::Delete => {
                     Err(WriteRefusal::UnknownEvents)
                 }

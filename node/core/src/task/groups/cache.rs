@@ -68,6 +68,7 @@ impl GroupCache {
     pub(super) fn insert(&mut self, id: GroupId, mut row: CachedGroup) {
         if let Some(group) = &mut row.group {
             group.invitations.clear();
+            group.removed = Vec::new();
         }
         self.remove(id);
         while let Some((_, &oldest)) = self.order.first_key_value()

@@ -5,15 +5,18 @@
 //! atomically. So a user who joins gets the note first, and the listing (`Mine`) checks each noted
 //! group, and prunes the notes that turn out wrong.
 //!
+//! After a change, the rows of the users whose membership it has changed are *touched*. Their pages
+//! watch these rows, and list their groups again. That is only a hint, so it may fail.
+//!
 //! ```text
 //!  Show:            Showing ---> respond
-//!  Create, Change:  Trying ----> Writing (the note, then the group) ---> respond
+//!  Create, Change:  Trying ----> Writing (the note, then the group) ---> Touching ---> respond
 //!  Mine:            Listing ---> Confirming ---> Writing (the pruning) ---> respond
 //! ```
 //!
 //! Source: docs/design/login.md#groups.
-//! Invariants: the row of a member names the group. A caller without a role or an invitation writes
-//! nothing, so outsiders cannot fill or slow down a group's row.
+//! Invariants: the row of a member names the group. A caller that may neither join nor change a
+//! group writes nothing, so outsiders cannot fill or slow down its row.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -41,6 +44,8 @@ use crate::task::{Call, RequestResult, TaskContext, TaskStep};
 pub(crate) struct GroupTask {
     /// The caller; `None` for an operator.
     by: Option<UserId>,
+    /// The users whose rows are still to be touched.
+    untouched: Vec<UserId>,
     stage: TaskStage,
     /// The row that is read first.
     first_key: String,
@@ -69,6 +74,8 @@ enum TaskStage {
     Trying(PlannedChange),
     /// The first of these writes is in flight.
     Writing(VecDeque<RowRequest>, GroupResponse),
+    /// So many writes that touch the rows of users.
+    Touching(usize, GroupResponse),
     /// The user's row.
     Listing(UserId),
     /// The rows of the groups that it names.
@@ -83,6 +90,8 @@ struct PlannedChange {
     idempotency_key: Option<IdempotencyKey>,
     /// The user that joins, with the change of that user's row.
     note: Option<(UserId, RowChange)>,
+    /// The caller, if it joins without an invitation.
+    joiner: Option<Box<User>>,
     policy: Arc<Policy>,
 }
 
@@ -132,6 +141,7 @@ impl GroupTask {
                         change,
                         idempotency_key: None,
                         note,
+                        joiner: None,
                         policy,
                     }),
                 )
@@ -149,11 +159,31 @@ impl GroupTask {
                 let change = RowChange::Change { by, email, change };
                 (
                     Group::key(id),
-                    TaskStage::Trying(PlannedChange { id, change, idempotency_key, note, policy }),
+                    TaskStage::Trying(PlannedChange {
+                        id,
+                        change,
+                        idempotency_key,
+                        note,
+                        joiner: None,
+                        policy,
+                    }),
                 )
             }
+            GroupRequest::Join { group: id, idempotency_key } => {
+                let user = user.ok_or_else(no_user)?;
+                let plan = PlannedChange {
+                    id,
+                    // The role follows from the kind of the group, which the read will show.
+                    change: RowChange::Join { user: user.id, role: None },
+                    idempotency_key,
+                    note: Some((user.id, RowChange::Note { group: id, creation: None })),
+                    joiner: Some(Box::new(user.clone())),
+                    policy,
+                };
+                (Group::key(id), TaskStage::Trying(plan))
+            }
         };
-        Ok(Self { by, first_key: key, stage, entries_count: 0 })
+        Ok(Self { by, untouched: Vec::new(), first_key: key, stage, entries_count: 0 })
     }
 
     pub(crate) fn start(&mut self, cx: &mut TaskContext<'_>) {
@@ -173,6 +203,15 @@ impl GroupTask {
                 value_in(result).and_then(|value| self.try_change(cx, plan, value.as_ref()))
             }
             TaskStage::Writing(writes, response) => self.written(cx, writes, response, result),
+            TaskStage::Touching(in_flight_count, response) => {
+                // The response waits for the hints, so it must not wait for one failure after
+                // another.
+                if result.is_err() {
+                    self.untouched.clear();
+                }
+                self.touch(cx, in_flight_count - 1, response);
+                Ok(())
+            }
             TaskStage::Listing(user) => value_in(result).and_then(|value| {
                 let listed = ListedGroups::new(user, value.as_ref());
                 if let count @ 1.. = u32::try_from(listed.noted.len()).unwrap_or(u32::MAX) {
@@ -226,10 +265,14 @@ impl GroupTask {
         plan: PlannedChange,
         value: Option<&Value>,
     ) -> Result<(), RequestError> {
-        let PlannedChange { id, mut change, idempotency_key, note, policy } = plan;
-        let tried = apply(value, &change, cx.cluster.now.wall).map_err(RequestError::Group)?;
+        let PlannedChange { id, mut change, idempotency_key, note, joiner, policy } = plan;
         let before = value.and_then(Group::decode).unwrap_or_default();
+        if let (RowChange::Join { role, .. }, Some(user)) = (&mut change, &joiner) {
+            *role = policy.open_role(user, &before.kind).map(String::from);
+        }
+        let tried = apply(value, &change, cx.cluster.now.wall).map_err(RequestError::Group)?;
         let after = Group::decode(&tried).unwrap_or_default();
+        self.untouched = changed_members(&before, &after);
         if let RowChange::Change { by, change, .. } = &mut change {
             if let Some(role) = change.role().filter(|role| !policy.has_role(&after.kind, role)) {
                 let reason = format!(
@@ -275,16 +318,14 @@ impl GroupTask {
         Ok(())
     }
 
-    /// Begins the first of the writes, or responds if there is none.
+    /// Begins the first of the writes, or goes on if there is none.
     fn write(
         &mut self,
         cx: &mut TaskContext<'_>,
         writes: VecDeque<RowRequest>,
         response: GroupResponse,
     ) {
-        let Some(first) = writes.front() else {
-            return cx.respond(Ok(ClientResponse::Group(Box::new(response))));
-        };
+        let Some(first) = writes.front() else { return self.touch(cx, 0, response) };
         first.clone().start(cx);
         self.stage = TaskStage::Writing(writes, response);
     }
@@ -310,10 +351,37 @@ impl GroupTask {
         Ok(())
     }
 
+    /// Touches the next rows of users. Responds after the last one.
+    fn touch(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        mut in_flight_count: usize,
+        response: GroupResponse,
+    ) {
+        while in_flight_count < ROWS_IN_FLIGHT
+            && let Some(user) = self.untouched.pop()
+        {
+            let request = RowRequest {
+                index: self.untouched.len(),
+                key: UserGroups::key(user),
+                change: Some(RowChange::Touch),
+                idempotency_key: None,
+                is_optional: true,
+            };
+            request.start(cx);
+            in_flight_count += 1;
+        }
+
+        if in_flight_count == 0 {
+            return cx.respond(Ok(ClientResponse::Group(Box::new(response))));
+        }
+        self.stage = TaskStage::Touching(in_flight_count, response);
+    }
+
     /// Reads the next groups of a user. After the last one, prunes the user's row.
     fn confirm(&mut self, cx: &mut TaskContext<'_>, mut listed: ListedGroups) {
         self.entries_count = listed.noted.len();
-        let end = listed.noted.len().min(listed.read_count + READS_IN_FLIGHT);
+        let end = listed.noted.len().min(listed.read_count + ROWS_IN_FLIGHT);
         for index in std::mem::replace(&mut listed.requested_count, end)..end {
             let key = Group::key(listed.noted[index].0);
             RowRequest { index, key, is_optional: true, ..RowRequest::default() }.start(cx);
@@ -394,9 +462,16 @@ impl ListedGroups {
     }
 }
 
-/// Reads of one `Mine` at a time. Guess: all groups of a usual user. Fewer take more round trips;
-/// more let one request crowd out others.
-const READS_IN_FLIGHT: usize = 32;
+/// Returns the users that have joined, have left, or have another role.
+fn changed_members(before: &Group, after: &Group) -> Vec<UserId> {
+    let new = after.members.keys().filter(|user| !before.members.contains_key(user));
+    let all = before.members.keys().chain(new).copied();
+    all.filter(|user| before.role_of(*user) != after.role_of(*user)).collect()
+}
+
+/// Rows that one request reads or touches at a time. Guess: all groups of a usual user. Fewer take
+/// more round trips; more let one request crowd out others.
+const ROWS_IN_FLIGHT: usize = 32;
 /// How long a user's row keeps a group that denies the user, in ms. The change of the group may
 /// still be in flight.
 const NOTE_KEPT_MS: u64 = 3_600_000;

@@ -104,9 +104,12 @@ impl AccessKeyspace {
         value_of(&got.object)
     }
 
+    pub(super) fn place(&self, key: String) -> Place {
+        Place { keyspace: self.info.id, collection: Bytes::new(), key: key.into() }
+    }
+
     fn proposal(&self, key: String, write: Option<Box<ConditionalWrite>>) -> Proposal {
-        let place = Place { keyspace: self.info.id, collection: Bytes::new(), key: key.into() };
-        Proposal { place, write, is_failover: false }
+        Proposal { place: self.place(key), write, is_failover: false }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Groups, their members and their invitations, under `/v1/groups`.
 //!
-//! Shape: each route but the list of all groups is one `GroupRequest`. Ids, nonces and secrets have
-//! 32 hex digits.
+//! Shape: each route but the list of all groups and `changes` is one `GroupRequest`. Ids, nonces
+//! and secrets have 32 hex digits.
 //! Source: docs/reference/http.md#groups. Invariant: a secret is never part of a path, because
 //! paths are logged.
 
@@ -9,23 +9,25 @@ use std::str::FromStr;
 
 use axum::Json;
 use axum::body::Bytes;
+use axum::http::header::CACHE_CONTROL;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse};
+use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse, Cursor, DataRequest};
 use shoal_protocol::group::{
     AccessRow, Group, GroupChange, GroupRequest, GroupResponse, INVITATION_S_MAX, InvitationSecret,
-    Nonce,
+    Nonce, UserGroups,
 };
 use shoal_protocol::object::Value as StoredValue;
 use shoal_protocol::policy::GroupId;
+use shoal_protocol::watch::Watch;
 
 use super::access::AccessKeyspace;
 use super::conditional::Terms;
 use super::keyspaces::settings;
 use super::listing::ROWS_COUNT;
-use super::parameters::{self, GroupsParameters};
+use super::parameters::{self, GroupChangesParameters, GroupsParameters};
 use super::{GROUPS, HttpCaller, Problem, me};
 use crate::json::reports::group;
 
@@ -49,12 +51,14 @@ struct NewInvitation {
     secret: Option<String>,
     email: Option<String>,
     expires_in: Option<u32>,
+    uses: Option<u16>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Acceptance {
-    secret: String,
+    /// `None` joins an open group.
+    secret: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -89,6 +93,43 @@ async fn mine(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let groups: Vec<_> = mine.groups.iter().map(group::membership).collect();
     let unavailable: Vec<_> = mine.unavailable.iter().map(GroupId::to_string).collect();
     Ok(Json(json!({ "groups": groups, "unavailable": unavailable })))
+}
+
+/// Waits until the caller's memberships may have changed since `cursor`, or for `WAIT_MS`. Without
+/// a cursor, it reports a change at once.
+pub(super) async fn changes(caller: HttpCaller, uri: Uri) -> Result<Response, Problem> {
+    let GroupChangesParameters { cursor } = parameters::read(&uri)?;
+    let cursor = cursor.map(|text| text.parse::<Cursor>()).transpose()?;
+
+    let response = caller.request(None, ClientRequest::Access(AccessRequest::Caller)).await?;
+    let ClientResponse::Caller(info) = response else { return Err(Problem::unexpected_response()) };
+    let policy = caller.principal().and_then(|principal| principal.rights.policy());
+    let has_groups = policy.is_some_and(|policy| !policy.file().group.is_empty());
+    let Some((user, privileged)) = info.user.zip(caller.with_all_rights()).filter(|_| has_groups)
+    else {
+        // There will never be a change, so there is nothing to wait for.
+        return Ok(changes_response(false, None));
+    };
+
+    // Users cannot look the keyspace up. But the watch is their own, and counts against their
+    // limits.
+    let place = AccessKeyspace::open(&privileged).await?.place(UserGroups::key(user.id));
+    let is_first = cursor.is_none();
+    let watch = Watch::new(place, cursor.map(|Cursor(bytes)| bytes));
+    let response =
+        caller.request(Some(WAIT_MS), ClientRequest::Data(DataRequest::Watch(watch))).await?;
+    let ClientResponse::Changes(changes) = response else {
+        return Err(Problem::unexpected_response());
+    };
+
+    // Without a new cursor, the old one has expired.
+    let has_changed = is_first || changes.cursor.is_none() || !changes.rows.is_empty();
+    Ok(changes_response(has_changed, changes.cursor.map(Cursor)))
+}
+
+fn changes_response(has_changed: bool, cursor: Option<Cursor>) -> Response {
+    let body = json!({ "changed": has_changed, "cursor": cursor });
+    ([(CACHE_CONTROL, "no-store")], Json(body)).into_response()
 }
 
 pub(super) async fn create(caller: HttpCaller, body: Bytes) -> Result<Response, Problem> {
@@ -130,16 +171,17 @@ pub(super) async fn invite(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<Value>, Problem> {
-    let NewInvitation { role, secret, email, expires_in } =
+    let NewInvitation { role, secret, email, expires_in, uses } =
         settings(&body, r#"an invitation, such as {"role": "editor"}"#)?;
     let secret =
         secret.map_or_else(|| random().map(InvitationSecret), |text| parse("secret", &text))?;
     let expires_in_s = expires_in.unwrap_or(INVITATION_S_MAX);
+    let uses_count = uses.unwrap_or(1);
     change(
         &caller,
         &uri,
         &headers,
-        GroupChange::Invite { invitation: secret.id(), role, email, expires_in_s },
+        GroupChange::Invite { invitation: secret.id(), role, email, expires_in_s, uses_count },
     )
     .await?;
     Ok(Json(group::invited(group_in(&uri)?, secret)))
@@ -161,7 +203,12 @@ pub(super) async fn accept(
     body: Bytes,
 ) -> Result<Response, Problem> {
     let Acceptance { secret } = settings(&body, r#"a new member, such as {"secret": "..."}"#)?;
-    change(&caller, &uri, &headers, GroupChange::Accept(parse("secret", &secret)?)).await
+    if let Some(secret) = secret {
+        return change(&caller, &uri, &headers, GroupChange::Accept(parse("secret", &secret)?))
+            .await;
+    }
+    let idempotency_key = Terms::read(&headers)?.idempotency_key;
+    send(&caller, GroupRequest::Join { group: group_in(&uri)?, idempotency_key }).await.map(changed)
 }
 
 pub(super) async fn set_role(
@@ -239,3 +286,6 @@ fn random() -> Result<[u8; 16], Problem> {
     getrandom::fill(&mut bytes).map_err(Problem::damaged)?;
     Ok(bytes)
 }
+
+/// How long `changes` waits. Proxies commonly end a request after 30 or 60 seconds.
+const WAIT_MS: u32 = 25_000;

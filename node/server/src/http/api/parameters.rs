@@ -77,6 +77,14 @@ pub(super) struct GroupsParameters {
     pub(super) cursor: Option<String>,
 }
 
+/// The parameters of a wait for changes of the caller's groups.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct GroupChangesParameters {
+    pub(super) cursor: Option<String>,
+}
+
 /// How the content of a key is read and written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
@@ -231,7 +239,9 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::super::{BATCH, DATA, DESCRIPTION, GROUPS, MANUAL, QUERY, TRANSACTION, TURN, USERS};
+    use super::super::{
+        BATCH, DATA, DESCRIPTION, GROUP_CHANGES, GROUPS, MANUAL, QUERY, TRANSACTION, TURN, USERS,
+    };
     use super::*;
 
     /// Returns the names of the parameters that a request accepts.
@@ -244,6 +254,7 @@ mod tests {
             }
             "get" if path == USERS => json!(UsersParameters::default()),
             "get" if path == GROUPS => json!(GroupsParameters::default()),
+            "get" if path == GROUP_CHANGES => json!(GroupChangesParameters::default()),
             _ if !path.starts_with(DATA) && path != BATCH => json!({}),
             "get" if path.ends_with('/') => json!(ListParameters::default()),
             "get" => json!(ReadParameters::default()),

@@ -13,7 +13,9 @@ use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 use super::conditional::{FENCE, IDEMPOTENCY_KEY, NOT_CONSISTENT};
 use super::parameters::{self, NoParameters};
 use super::sessions::SESSION;
-use super::{BATCH, CONTEXT, DATA, GROUPS, Problem, QUERY, TRANSACTION, TURN, USERS};
+use super::{
+    BATCH, CONTEXT, DATA, GROUP_CHANGES, GROUPS, Problem, QUERY, TRANSACTION, TURN, USERS,
+};
 
 /// Refuses a request with a header or parameter that is not supported.
 pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
@@ -56,7 +58,8 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
         .path()
         .strip_prefix("/v1/keyspaces/")
         .is_some_and(|rest| rest.split('/').nth(1) == Some("collections"));
-    let is_list = lists_collections || (is_read && [GROUPS, USERS].contains(&uri.path()));
+    let is_list =
+        lists_collections || (is_read && [GROUPS, GROUP_CHANGES, USERS].contains(&uri.path()));
     if !is_data
         && ![BATCH, TRANSACTION, TURN].contains(&uri.path())
         && !uri.path().starts_with(QUERY)

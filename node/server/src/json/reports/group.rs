@@ -21,6 +21,7 @@ pub fn document(id: GroupId, group: &Group, role: Option<&str>) -> Value {
             "inviter": open.inviter.map(|user| user.to_string()),
             "expires_at_ms": open.expires_at,
             "email": open.email,
+            "uses": open.further_uses_count + 1,
         })
     });
     json!({

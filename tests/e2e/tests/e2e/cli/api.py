@@ -346,7 +346,9 @@ def groups(admin, guest, service, reader):
     )
     call(guest, "POST", f"{group}/members", {"secret": used["secret"]})
     member = f"{group}/members/" + call(guest, "GET", "/v1/me")["user"]
+    present = call(guest, "GET", "/v1/groups/changes")["cursor"]
     call(admin, "PUT", member, {"role": "admin"})
+    expect(call(guest, "GET", f"/v1/groups/changes?cursor={present}")["changed"], True)
     call(admin, "PATCH", group, {"public": True})
     expect(
         [(own["role"], own["public"]) for own in call(guest, "GET", "/v1/groups")["groups"]],

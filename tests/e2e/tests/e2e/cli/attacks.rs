@@ -128,6 +128,7 @@ fn every_endpoint_refuses_missing_tokens_and_unrelated_grants() {
     let to_unauthenticated = BTreeSet::from([("GET", "/v1/openapi.json")]);
     // Endpoints that every client needs.
     let to_all_known = BTreeSet::from([
+        ("GET", "/v1/groups/changes"),
         ("GET", "/v1/keyspaces"),
         ("GET", "/v1/me"),
         ("GET", "/v1/status"),

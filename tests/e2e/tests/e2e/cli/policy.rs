@@ -84,7 +84,7 @@ fn the_admin_of_a_group_cannot_change_the_comment_of_a_member_and_check_says_why
     while !dev.run(&["group", "show", &group]).ok().contains("bob@example.com") {
         bob.http("GET /v1/me", "");
     }
-    explains(&ada.token, "covers only the keys with that prefix");
+    explains(&ada.token, "covers only the keys of that form");
 
     let forged = r#"{"text": "forged"}"#;
     for (method, body) in [("PUT", forged), ("PATCH", forged), ("POST", r#"{"counter_add": 1}"#)] {
