@@ -8,6 +8,7 @@ import { readdirSync, rmSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { browser } from '../../client-wasm/npm/test/cluster.mjs';
+import { history } from './history.mjs';
 import { large } from './large.mjs';
 import { Pouch } from './pouchdb.mjs';
 import { Shoal } from './shoal.mjs';
@@ -22,7 +23,7 @@ const { positionals, values } = parseArgs({
     seconds: { type: 'string', default: '2' },
   },
 });
-values.documents ??= positionals[0] === 'large' ? 50_000 : 18_000;
+values.documents ??= ['large', 'history'].includes(positionals[0]) ? 50_000 : 18_000;
 const rounds = Number(values.rounds);
 const documents = Number(values.documents);
 const changes = Number(values.changes);
@@ -32,6 +33,7 @@ const COMMANDS = {
   sync,
   operations,
   large: () => large({ rounds, documents, changes }, median),
+  history: () => history(documents),
 };
 
 // Returns documents of a task list, each with about 250 bytes of JSON.

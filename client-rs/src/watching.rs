@@ -96,35 +96,22 @@ impl Watching {
     /// Returns the next request, for any node.
     #[must_use]
     pub fn request(&self) -> DataRequest {
-        self.request_within(None, None)
-    }
-
-    /// Returns the next request for the keys of a collection from `from` on, and before `to`. The
-    /// range may narrow from one request to the next. A wider one needs a new `Watching`.
-    #[must_use]
-    pub fn request_within(&self, from: Option<Bytes>, to: Option<Bytes>) -> DataRequest {
         let place = self.place.clone();
         match &self.stage {
             Stage::Beginning { .. } => DataRequest::Watch(Watch::new(place, None)),
             Stage::Following { cursor } => {
-                DataRequest::Watch(Watch { from, to, ..Watch::new(place, Some(cursor.clone())) })
+                DataRequest::Watch(Watch::new(place, Some(cursor.clone())))
             }
             Stage::Listing { .. } if !place.key.is_empty() => {
                 DataRequest::Get(Get { place, r: None, min_ctx: None, level: None })
             }
-            Stage::Listing { page, .. } => DataRequest::Scan(Scan {
-                keyspace: place.keyspace,
-                scope: ScanScope::Collection(place.collection),
-                prefix: Bytes::new(),
-                cursor: page.clone(),
-                reverse: false,
-                limit: PAGE_ROWS,
-                values: true,
-                r: None,
-                from,
-                to,
-                level: None,
-            }),
+            Stage::Listing { page, .. } => {
+                let scope = ScanScope::Collection(place.collection);
+                DataRequest::Scan(Scan {
+                    cursor: page.clone(),
+                    ..Scan::new(place.keyspace, scope, PAGE_ROWS)
+                })
+            }
         }
     }
 

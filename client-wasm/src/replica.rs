@@ -64,6 +64,7 @@ mod journal;
 mod minting;
 mod outbox;
 mod pages;
+mod progress;
 mod reading;
 mod responses;
 mod seen;
@@ -84,8 +85,8 @@ use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Day, Hlc, Instant, Now, WallTime};
 
 use delivery::Delivery;
+pub use held::Collection;
 use held::Held;
-pub use held::{Collection, KeyRange};
 use journal::{Journal, Record};
 pub use journal::{StoredRecord, Table};
 use minting::Minter;
@@ -93,6 +94,7 @@ pub use minting::Witness;
 use outbox::Outbox;
 pub use outbox::{EntryId, Failure};
 pub use pages::Blob;
+pub use progress::{Gap, Keep, KeyRange};
 pub use reading::{GivenUp, NotAvailableOffline, Reading};
 pub use store::StoreError;
 
@@ -134,8 +136,8 @@ pub enum Input {
     Keyspace(KeyspaceInfo),
     /// A keyspace was dropped, and no other one has its name.
     Dropped(KeyspaceId),
-    /// Hold these keys of a collection offline, and no others. The range must not be empty.
-    Hold(Collection, KeyRange),
+    /// Hold these keys of a collection offline, and no others. They must not be none.
+    Hold(Collection, Keep),
     /// Stop holding this collection. Writes to it that are still open are sent all the same.
     Release(Collection),
     /// Forget a write that was given up.
@@ -167,14 +169,10 @@ pub enum Input {
     },
     /// A node sent the states of some keys.
     Rows(ServerRows),
-    /// A subscription has sent the whole range.
-    CaughtUp {
-        collection: Collection,
-        /// Where the subscription continues after a new connection.
-        cursor: Bytes,
-        /// Keys that this replica holds and that the server no longer has.
-        gone: SortedSet<Bytes>,
-    },
+    /// A subscription has sent all rows of a part of the held range.
+    Listed(ListedRange),
+    /// The cursor of a subscription is of no more use. It lists all keys again.
+    WatchRestarted(Collection),
     /// A subscription ended, but the connection did not.
     WatchEnded(Collection),
     /// The user may not read this collection. Its rows are deleted. It stays held, in case access
@@ -218,7 +216,7 @@ pub enum Effect {
     Changed(Place),
     /// The page of rows (`pages`) that begins at this place was written or removed.
     PageChanged(Place),
-    /// The collection became held or complete, has another range, or is no longer held.
+    /// The collection became held or more complete, has another range, or is no longer held.
     CollectionChanged(Collection),
     /// The state of a local write changed.
     Resolved {
@@ -266,6 +264,15 @@ pub struct ServerRows {
     pub horizon: Day,
     /// Where the subscription continues after these keys; `None` if the node has not said so yet.
     pub cursor: Option<Bytes>,
+}
+
+/// The keys that a page of a listing has covered.
+#[derive(Clone, Debug)]
+pub struct ListedRange {
+    pub collection: Collection,
+    pub range: KeyRange,
+    /// The keys in it that this replica holds, and that the server no longer has.
+    pub gone: SortedSet<Bytes>,
 }
 
 impl ServerRows {
@@ -362,7 +369,7 @@ impl Replica {
             Input::Write(write) => self.write(now, write, None, out),
             Input::Retry(id, write) => self.retry(now, id, write, out),
             Input::Discard(id) => self.discard(id),
-            Input::Hold(collection, range) => self.hold(collection, range, out),
+            Input::Hold(collection, keep) => self.hold(now.wall, collection, keep, out),
             Input::Release(collection) => self.release(&collection, out),
 
             // From the browser's store.
@@ -379,14 +386,13 @@ impl Replica {
             Input::Disconnected => self.disconnected(),
             Input::Response { request, response } => self.on_response(now, request, response, out),
             Input::Deferred(request) => self.delivery.defer(now.instant, request),
-            Input::Keyspace(info) => self.on_keyspace(info, out),
+            Input::Keyspace(info) => self.on_keyspace(now.wall, info, out),
             Input::Dropped(id) => self.dropped(now.instant, id, out),
 
             // From subscriptions.
-            Input::Rows(rows) => self.on_rows(rows, out),
-            Input::CaughtUp { collection, cursor, gone } => {
-                self.caught_up(collection, cursor, gone, out)
-            }
+            Input::Rows(rows) => self.on_rows(now.wall, rows, out),
+            Input::Listed(listed) => self.on_listed(now.wall, listed, out),
+            Input::WatchRestarted(collection) => self.restart(collection),
             Input::WatchEnded(collection) => self.held.ended(&collection, now.instant),
             Input::WatchForbidden(collection) => self.forbidden(&collection, out),
 

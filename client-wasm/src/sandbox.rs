@@ -199,20 +199,22 @@ impl Sandbox {
                 scope: ScanScope::Collection(collection),
                 from,
                 to,
+                cursor,
+                reverse,
+                limit,
                 ..
             })) => {
+                // A cursor is the bound at which the page begins.
+                let bound = cursor.and_then(|cursor| codec::decode::<(Bytes, Bytes)>(&cursor).ok());
+                let bound = bound.map(|(_, key)| key);
+                let (from, to) = if reverse { (from, bound.or(to)) } else { (bound.or(from), to) };
                 let is_in = |place: &&Place| {
                     place.keyspace == keyspace
                         && place.collection == collection
                         && is_between(&place.key, from.as_ref(), to.as_ref())
                 };
-                let rows = self.objects.keys().filter(is_in).map(|place| self.row(place)).collect();
-                Ok(ClientResponse::Page(Page {
-                    rows,
-                    complete: true,
-                    horizon: Day::NONE,
-                    ..Page::default()
-                }))
+                let places = self.objects.keys().filter(is_in).collect();
+                Ok(ClientResponse::Page(self.page(places, reverse, limit as usize)))
             }
             ClientRequest::Data(DataRequest::Watch(watch)) => {
                 // The sandbox has no timers, so a short deadline is over at once.
@@ -257,6 +259,18 @@ impl Sandbox {
         };
 
         self.respond(connection, id, response);
+    }
+
+    /// Returns the first page of some places, which are in ascending order.
+    fn page(&self, mut places: Vec<&Place>, reverse: bool, limit: usize) -> Page {
+        if reverse {
+            places.reverse();
+        }
+        // The bound between two keys is the greater one.
+        let next = places.get(limit).map(|next| if reverse { places[limit - 1] } else { next });
+        let cursor = next.map(|place| codec::encode(&(&place.collection, &place.key)).freeze());
+        let rows = places.into_iter().take(limit).map(|place| self.row(place)).collect();
+        Page { rows, cursor, complete: true, horizon: Day::NONE, ..Page::default() }
     }
 
     fn respond(
@@ -483,7 +497,7 @@ mod tests {
             rig.act(index, |tab, out| tab.opened(NOW, None, out));
             rig.act(index, |tab, out| tab.look_up(1, KeyspaceName::new("app").unwrap(), out));
             rig.act(index, |tab, out| {
-                tab.handle(NOW, Input::Hold(collection.clone(), KeyRange::all()), out)
+                tab.handle(NOW, Input::Hold(collection.clone(), KeyRange::all().into()), out)
             });
         }
 

@@ -419,7 +419,9 @@ impl Tab {
                 Effect::Send { request, body } => {
                     self.send(request, BrowserRequest::Data(body), DEADLINE_MS, out);
                 }
-                Effect::Watch { collection, cursor } => self.subscribe(collection, cursor, out),
+                Effect::Watch { collection, cursor } => {
+                    self.subscribe(now, collection, cursor, out)
+                }
                 Effect::Unwatch(collection) => self.unsubscribe(&collection),
                 Effect::Reconnect => self.hang_up(now, None, out),
                 Effect::Changed(place) => {

@@ -28,8 +28,8 @@ use wasm_bindgen::prelude::*;
 use self::json::{list, members};
 use crate::plain::{self, Plain};
 use crate::replica::{
-    Basis, Collection, EntryId, Failure, Input, KeyRange, LocalWrite, Outcome, Reading, StoreError,
-    StoredRecord, Table, WriteError, WriteId,
+    Basis, Collection, EntryId, Failure, Input, Keep, KeyRange, LocalWrite, Outcome, Reading,
+    StoreError, StoredRecord, Table, WriteError, WriteId,
 };
 use crate::tab::{Action, QueryResult, SubscriptionState, Tab};
 
@@ -155,8 +155,8 @@ impl Engine {
         Ok(self.act(|tab, _, out| tab.fetch(query as u64, place, level, out)))
     }
 
-    /// Holds the keys of a collection from `from` on and before `to` offline. An empty range
-    /// releases it.
+    /// Holds the keys of a collection from `from` on and before `to` offline, and at least its
+    /// `last_count` last rows. Neither of them releases it.
     ///
     /// # Errors
     /// The keyspace was never looked up.
@@ -165,13 +165,15 @@ impl Engine {
         place: Array,
         from: Uint8Array,
         to: Uint8Array,
+        last_count: u32,
     ) -> Result<Array, JsValue> {
         let collection = Collection::of(&self.place(&place)?);
         let range = KeyRange { from: from.to_vec().into(), to: to.to_vec().into() };
-        let input = if range.is_empty() {
+        let keep = Keep { range, last_count };
+        let input = if keep.is_empty() {
             Input::Release(collection)
         } else {
-            Input::Hold(collection, range)
+            Input::Hold(collection, keep)
         };
         Ok(self.act(|tab, now, out| tab.handle(now, input, out)))
     }
@@ -245,9 +247,10 @@ impl Engine {
         read().into()
     }
 
-    /// Describes a collection: the bounds of its listed range if it has one, and the number of its
-    /// `Conflict`. With `is_whole`, also its pages as pairs of start and bytes, and the keys that
-    /// have open writes. Returns nothing for an unknown keyspace.
+    /// Describes a collection: the bounds of its listed range if it has one, with the `last_count`
+    /// that has arrived, and the number of its `Conflict`. With `is_whole`, also its pages as pairs
+    /// of start and bytes, and the keys that have open writes. Returns nothing for an unknown
+    /// keyspace.
     #[must_use]
     pub fn collection(&self, place: Array, is_whole: bool) -> Option<Array> {
         let replica = self.tab.replica();
@@ -263,8 +266,10 @@ impl Engine {
             }
         }
         let conflict = self.conflict(collection.keyspace) as u8;
-        let listed =
-            replica.listed(&collection).map(|range| array(&[bytes(&range.from), bytes(&range.to)]));
+        let arrived_count = replica.arrived_count(&collection);
+        let listed = replica
+            .listed(&collection)
+            .map(|range| array(&[bytes(&range.from), bytes(&range.to), arrived_count.into()]));
         Some(array(&[listed.into(), conflict.into(), pages.into(), keys.into()]))
     }
 

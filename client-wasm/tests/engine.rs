@@ -190,7 +190,7 @@ fn damaged_stores_and_unknown_operations_have_error_codes() {
         Array::of3(&table.into(), &bytes(&codec::encode(&"Format")), &bytes(value))
     };
     let open = |record: Array| Engine::new(Array::of1(&record), None).map(drop).map_err(code);
-    assert_eq!(open(record("meta", &[9])), Ok(()));
+    assert_eq!(open(record("meta", &[10])), Ok(()));
     assert_eq!(open(record("meta", &[4])), Err("store_older".into()));
     assert_eq!(open(record("meta", &[99])), Err("store_newer".into()));
     assert_eq!(open(record("meta", &[0xc1])), Err("store_damaged".into()));

@@ -30,8 +30,8 @@ pub struct Watch {
     /// `place`, which has no key.
     #[serde(default)]
     pub partition: Option<u16>,
-    /// Only this key and greater ones. The cursor also passes the changes of other keys, so a wider
-    /// range needs a new one.
+    /// Only this key and greater ones. The cursor also passes the changes of other keys, so a
+    /// client that widens its range must read the added keys.
     #[serde(default)]
     pub from: Option<Bytes>,
     /// Only keys less than this one.

@@ -191,6 +191,18 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    */
   collection<T = unknown>(path: string, options?: CollectionOptions): Collection<T>;
   /**
+   * Returns an id that sorts by time and ends with its author: `1800230400000-5d41402a:USER`. It
+   * fits a grant with `keys={time}*:{user}`. Its first 13 characters are `now()`, and its last 32
+   * `status.user`; without an issuer, it has no author. Throws `not_available_offline` while that
+   * id is not known: await `synced()` at the first start of an account.
+   */
+  newId(): string;
+  /**
+   * Returns the time of the nodes, in milliseconds since 1970. It corrects this device's clock by
+   * the difference at the last connection. Use it for fields of the type `time`.
+   */
+  now(): number;
+  /**
    * Fetches a token now, as after a login or a change of grants, and resolves when all tabs are
    * connected with it. Fails with `no_token`, `unauthenticated`, `other_user` or `offline`.
    */
@@ -273,21 +285,26 @@ export interface Rejected {
 export interface Groups {
   /**
    * The user's groups; `undefined` until a node has listed them once. The list is stored. It is
-   * fetched again on each connection, after a call in any tab, when a request is forbidden, and
-   * every minute.
+   * fetched again when a node reports a change of the user's memberships, on each connection, when
+   * a request is forbidden, and every minute.
    */
   readonly mine: Live<readonly Membership[] | undefined>;
   /** Creates a group, whose admin is the user. */
   create(kind: string): Promise<Membership>;
   /**
-   * Returns an invitation for one person, valid for `expires_in` seconds (default and limit: 7
-   * days). Put its `code` in the fragment of a link.
+   * Returns an invitation for `uses` people (default 1, at most 500), valid for `expires_in`
+   * seconds (default and limit: 7 days). Put its `code` in the fragment of a link.
    */
   invite(
     group: string,
-    options: { role: string; email?: string; expires_in?: number },
+    options: { role: string; email?: string; uses?: number; expires_in?: number },
   ): Promise<{ readonly id: string; readonly code: string }>;
   accept(code: string): Promise<Membership>;
+  /**
+   * Joins a group of a kind that the policy's `join` opens. Fails with `forbidden` for any other,
+   * and if the user was removed from it. Fails with `limit` if it is full.
+   */
+  join(group: string): Promise<Membership>;
   show(group: string): Promise<Group>;
   setRole(group: string, user: string, role: string): Promise<void>;
   /** Also ends the invitations without `email`, because the member may know their codes. */
@@ -322,6 +339,8 @@ export interface Invitation {
   readonly inviter: string;
   readonly expires_at_ms: number;
   readonly email: string | null;
+  /** How many more users it admits. */
+  readonly uses: number;
 }
 
 /**
@@ -396,8 +415,54 @@ export type FieldName<K extends string> = K extends `${string}${'.' | ',' | '\\'
  * other branches.
  */
 export type Branch<T = unknown> = {
-  readonly [P in FieldPath<T>]?: Scalar | Conditions | undefined;
+  readonly [P in FieldPath<T>]?: Operand<T, P> | (Conditions<Operand<T, P>> & object) | undefined;
 };
+
+/** The type of the field at a path. Arrays stand for their elements. */
+export type FieldValue<T, P extends string> = unknown extends T
+  ? unknown
+  : T extends readonly (infer E)[]
+    ? FieldValue<E, P>
+    : P extends `${string}\\${string}`
+      ? unknown
+      : P extends `${infer Name}.${infer Rest}`
+        ? FieldValue<Member<T, Name>, Rest>
+        : Elements<Member<T, P>>;
+type Member<T, Name> = Name extends keyof T
+  ? T[Name]
+  : Name extends `${infer Index extends number}`
+    ? T[Index & keyof T]
+    : never;
+type Elements<V> = V extends readonly (infer E)[] ? E : V;
+
+/** What the field at a path can be compared with. A patch can set any field to `null`. */
+export type Operand<T, P extends string> =
+  unknown extends FieldValue<T, P> ? Scalar : Comparable<FieldValue<T, P>> | null;
+type Comparable<V> = V extends number | bigint ? number | bigint : Extract<V, Scalar>;
+
+/** The paths of the fields of `T` that can be numbers. */
+export type NumberPath<T> = {
+  [P in FieldPath<T>]: number extends Operand<T, P> ? P : never;
+}[FieldPath<T>];
+
+/**
+ * A `where` that a query has named. `Branch` must allow `undefined`, so this refuses it for the
+ * fields outside of `or`.
+ */
+export type Exact<W, T> = {
+  readonly where?: W & {
+    [K in keyof W]: K extends keyof Where<T>
+      ? {} extends Pick<W, K>
+        ? unknown
+        : Defined<W[K]>
+      : never;
+  };
+};
+type Defined<V> = undefined extends V
+  ? never
+  : V extends Scalar | readonly unknown[]
+    ? unknown
+    : { [O in keyof V]: O extends keyof Conditions ? unknown : never };
 
 /** One path, or several. */
 export type Paths<T = unknown> = FieldPath<T> | readonly FieldPath<T>[];
@@ -427,26 +492,44 @@ export type Selected<T> = T extends readonly (infer E)[]
  * Up to 8 aggregates in all. Each element of an array counts, and of concurrent values only the one
  * that is shown.
  */
-export type AggregateQuery<T = unknown> = Query<T> & {
-  sum?: Paths<T>;
-  min?: Paths<T>;
-  max?: Paths<T>;
-} & ({ sum: unknown } | { min: unknown } | { max: unknown });
+export type AggregateQuery<
+  T = unknown,
+  Sum = NumberPath<T>,
+  Min = FieldPath<T>,
+  Max = FieldPath<T>,
+> = Query<T> & {
+  sum?: Sum | readonly Sum[];
+  min?: Min | readonly Min[];
+  max?: Max | readonly Max[];
+  /** Asks for the number of rows alone. The other aggregates come with it anyway. */
+  count?: true;
+} & ({ sum: unknown } | { min: unknown } | { max: unknown } | { count: true });
 
-/** The aggregates of all matching rows, valid or not, by path. */
-export interface Aggregates {
+/** The aggregates of all matching rows, valid or not, by the paths that the query has named. */
+export interface Aggregates<
+  T = unknown,
+  Sum extends string = string,
+  Min extends string = string,
+  Max extends string = string,
+> {
   readonly count: number;
   /**
    * Of the numbers; 0 if there are none. It is rounded only at the end, so 0.1 and 0.2 give 0.3. An
-   * integer beyond 2^53 is a `bigint`.
+   * integer beyond 2^53 is a `bigint`: give the field that type, too, if its sum can get there.
    */
-  readonly sum: { readonly [path: string]: number | bigint };
+  readonly sum: { readonly [P in Sum]: bigint extends FieldValue<T, P> ? number | bigint : number };
   /** In the order `false`, `true`, numbers, texts; `null` if there is no such value. */
-  readonly min: { readonly [path: string]: Scalar };
-  readonly max: { readonly [path: string]: Scalar };
+  readonly min: { readonly [P in Min]: Extreme<FieldValue<T, P>> };
+  readonly max: { readonly [P in Max]: Extreme<FieldValue<T, P>> };
 }
+type Extreme<V> = unknown extends V ? Scalar : Extract<V, Scalar> | null;
 
-export interface LiveAggregates extends Aggregates {
+export interface LiveAggregates<
+  T = unknown,
+  Sum extends string = string,
+  Min extends string = string,
+  Max extends string = string,
+> extends Aggregates<T, Sum, Min, Max> {
   /** The same as in `Rows`. */
   readonly complete: boolean;
   /** The same as in `Rows`. */
@@ -459,19 +542,25 @@ export interface LiveAggregates extends Aggregates {
  * A comparison holds only within one type. Of an array, a set or siblings, one element must meet
  * all comparisons.
  */
-export interface Conditions {
-  eq?: Scalar;
-  lt?: Scalar;
-  le?: Scalar;
-  gt?: Scalar;
-  ge?: Scalar;
-  prefix?: string;
+export interface Conditions<V = Scalar> {
+  eq?: V;
+  lt?: Bound<V>;
+  le?: Bound<V>;
+  gt?: Bound<V>;
+  ge?: Bound<V>;
+  prefix?: Extract<Bound<V>, string>;
+  /** A text has this one in it, in the same case. No index serves this. */
+  contains?: Extract<Bound<V>, string>;
   /** Up to 100 values. */
-  in?: readonly Scalar[];
+  in?: readonly V[];
+  /** An array or a set has each of 1 to 100 values. */
+  all?: readonly V[];
   /** The opposite of `eq`, so a missing field meets it. */
-  ne?: Scalar;
+  ne?: V;
   exists?: boolean;
 }
+
+type Bound<V> = V extends string ? string : V;
 
 export interface FindOptions {
   /** Asks the nodes even if this browser keeps the collection. */
@@ -500,7 +589,8 @@ export interface Page<R> {
  * Rows in order. `cursor` leads to those that `limit` has cut off. While `complete` is false, rows
  * may be missing: the collection is loading, or it has more than 1,000 keys and is still being
  * searched, in slices that let the page respond. `beyondRange` says that the query can match keys
- * that this browser does not keep. Then `complete` stays false.
+ * that this browser does not keep. Then `complete` stays false. In the order of keys, those beyond
+ * a full `limit` do not count.
  */
 export type Rows<R> = readonly R[] & {
   readonly cursor?: string;
@@ -561,14 +651,22 @@ export interface KeyRange {
   prefix?: string;
 }
 
+/**
+ * The rows with the greatest keys: 1 to 10,000. The range follows the end of the collection as rows
+ * are added and deleted. A greater number downloads only the additional rows.
+ */
+export interface LastRows {
+  last: number;
+}
+
 export interface CollectionOptions {
   /**
-   * The keys to download and follow: all, none, or a range such as `{ from: '2026-09' }`. For other
-   * keys, `get`, `find`, `count` and `aggregate` ask the nodes, and writes still work offline. This
-   * option only widens what the tab keeps; `Source.keep` also narrows.
-   * Default: the range that this tab has named for the path, or else all.
+   * The keys to download and follow: all, none, `{ last: 50 }`, or a range such as
+   * `{ from: '2026-09' }`. For other keys, `get`, `find`, `count` and `aggregate` ask the nodes,
+   * and writes still work offline. This option only widens what the tab keeps; `Source.keep` also
+   * narrows. Default: the range that this tab has named for the path, or else all.
    */
-  keep?: boolean | KeyRange;
+  keep?: boolean | KeyRange | LastRows;
 }
 
 /** A value that follows all changes. */
@@ -593,7 +691,7 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
   readonly path: string;
   readonly state: CollectionState;
   /** What this tab keeps: `{}` for all keys, `null` for none. A prefix shows as its bounds. */
-  readonly range: { readonly from?: string; readonly to?: string } | null;
+  readonly range: { readonly from?: string; readonly to?: string; readonly last?: number } | null;
   /**
    * The error with which a node last refused to send changes; `null` once one sends them again. The
    * client keeps trying, and leaves a node that is cut off or has too many watches. A lost
@@ -616,9 +714,9 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
   /**
    * Sets the range of this tab; `loaded` waits for it. The browser keeps the smallest range that
    * covers those of all open tabs, and deletes other rows, also offline. Writes that wait are still
-   * sent. Widening downloads the whole new range.
+   * sent. Widening downloads only the keys that are added, from the greatest down.
    */
-  keep(range: true | KeyRange): void;
+  keep(range: true | KeyRange | LastRows): void;
   /**
    * Stops keeping the collection for this tab. The browser deletes its copy, unless another open
    * tab keeps it. Writes that wait are still sent.
@@ -627,37 +725,55 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
   /** Deletes the content of a key, whatever its type. */
   delete(key: string): Write;
   /** Returns a page of rows with only the selected fields. */
-  find(query: SelectQuery<V | S>, options?: FindOptions): Promise<Page<Projection<S>>>;
+  find<W = {}>(
+    query: SelectQuery<V | S> & Exact<W, V | S>,
+    options?: FindOptions,
+  ): Promise<Page<Projection<S>>>;
   /**
    * Returns a page of rows. If this browser keeps all keys that the query can match, they come from
    * its copy once that is loaded, and include pending writes. Otherwise they come from the nodes,
    * without pending writes. Can fail with `not_available_offline` or `needs_index`.
    */
-  find(query?: Query<V | S>, options?: FindOptions): Promise<Page<R>>;
+  find<W = {}>(query?: Query<V | S> & Exact<W, V | S>, options?: FindOptions): Promise<Page<R>>;
   /**
    * Returns the number of rows on all pages, valid or not. Fails like `find`, and with
    * `unavailable` if too few replicas respond.
    */
-  count(query?: Query<V | S>, options?: FindOptions): Promise<number>;
+  count<W = {}>(query?: Query<V | S> & Exact<W, V | S>, options?: FindOptions): Promise<number>;
   /**
    * Returns sums, minima and maxima: `(await orders.aggregate({ sum: 'cents' })).sum.cents`. Fails
    * like `count`, and with `limit` if a sum has over 400 digits on one side of the point, or if
    * `min` or `max` meet a text of over 4 KiB.
    */
-  aggregate(query: AggregateQuery<V | S>, options?: FindOptions): Promise<Aggregates>;
+  aggregate<
+    Sum extends NumberPath<V | S> = never,
+    Min extends FieldPath<V | S> = never,
+    Max extends FieldPath<V | S> = never,
+    W = {},
+  >(
+    query: AggregateQuery<V | S, Sum, Min, Max> & Exact<W, V | S>,
+    options?: FindOptions,
+  ): Promise<Aggregates<V | S, Sum, Min, Max>>;
   /**
-   * Follows aggregates of this browser's copy. It keeps all matching rows in memory, and adds them
-   * up again when one changes.
+   * Follows the count or the aggregates of this browser's copy: `live({ count: true })`. It keeps
+   * all matching rows in memory, and adds them up again when one changes.
    */
-  live(query: AggregateQuery<V | S>): Live<LiveAggregates>;
+  live<
+    Sum extends NumberPath<V | S> = never,
+    Min extends FieldPath<V | S> = never,
+    Max extends FieldPath<V | S> = never,
+    W = {},
+  >(
+    query: AggregateQuery<V | S, Sum, Min, Max> & Exact<W, V | S>,
+  ): Live<LiveAggregates<V | S, Sum, Min, Max>>;
   /** Follows rows with only the selected fields. */
-  live(query: SelectQuery<V | S>): Live<Rows<Projection<S>>>;
+  live<W = {}>(query: SelectQuery<V | S> & Exact<W, V | S>): Live<Rows<Projection<S>>>;
   /**
    * Returns the rows of this browser's copy with pending writes, and keeps them up to date. A row
    * is the same object until it changes or is acknowledged. Equal queries give the same object, so
    * a component can call this while it renders.
    */
-  live(query?: Query<V | S>): Live<Rows<R>>;
+  live<W = {}>(query?: Query<V | S> & Exact<W, V | S>): Live<Rows<R>>;
   /**
    * Calls `listener` with the rows that this browser has, and from then on with those that change,
    * in no particular order. Many rows come in several calls, and none before this one returns.
@@ -700,12 +816,21 @@ export interface Documents<T, In = T> extends Source<T, T, Omit<In, 'id'>> {
   get(id: string, options?: { signal?: AbortSignal }): Promise<T | null>;
   /**
    * Follows one document: `undefined` while it is unknown, `null` if it is absent or invalid.
-   * Throws `bad_request` outside of `range`.
+   * Throws `bad_request` outside of `range`. Under `last`, an older document stays `undefined`.
    */
   live(id: string): Live<T | null | undefined>;
-  live(query: AggregateQuery<T | Omit<In, 'id'>>): Live<LiveAggregates>;
-  live(query: SelectQuery<T | Omit<In, 'id'>>): Live<Rows<Projection<Omit<In, 'id'>>>>;
-  live(query?: Query<T | Omit<In, 'id'>>): Live<Rows<T>>;
+  live<
+    Sum extends NumberPath<T | Omit<In, 'id'>> = never,
+    Min extends FieldPath<T | Omit<In, 'id'>> = never,
+    Max extends FieldPath<T | Omit<In, 'id'>> = never,
+    W = {},
+  >(
+    query: AggregateQuery<T | Omit<In, 'id'>, Sum, Min, Max> & Exact<W, T | Omit<In, 'id'>>,
+  ): Live<LiveAggregates<T | Omit<In, 'id'>, Sum, Min, Max>>;
+  live<W = {}>(
+    query: SelectQuery<T | Omit<In, 'id'>> & Exact<W, T | Omit<In, 'id'>>,
+  ): Live<Rows<Projection<Omit<In, 'id'>>>>;
+  live<W = {}>(query?: Query<T | Omit<In, 'id'>> & Exact<W, T | Omit<In, 'id'>>): Live<Rows<T>>;
   /** Whether a write to the document has not reached enough nodes yet. */
   pending(id: string): boolean;
   /** `undefined` if there are none. Writing a field resolves its conflict. */
@@ -788,13 +913,19 @@ export interface Handle<T> extends Observable<T | undefined> {
 }
 
 export type Patch<T, C = Change> = { readonly [K in keyof T]?: FieldPatch<T[K], C> | null };
-export type FieldPatch<V, C> = V extends number | bigint | readonly unknown[]
-  ? V | C
-  : V extends object
-    ? Atomic<V> | (Patch<V, C> & { readonly [ATOMIC]?: never })
-    : V;
+export type FieldPatch<V, C> = V extends number | bigint
+  ? V | ChangeOf<C, number>
+  : V extends readonly (infer E)[]
+    ? V | ChangeOf<C, readonly E[]>
+    : V extends object
+      ? Atomic<V> | (Patch<V, C> & { readonly [ATOMIC]?: never })
+      : V;
+
+/** The changes among `C` that fit a field of the type `V`. */
+type ChangeOf<C, V> = C extends Change ? Change<V> : C;
 
 declare const ATOMIC: unique symbol;
+declare const FITS: unique symbol;
 
 /**
  * A value from `atomic`. It fits wherever a `T` does, but a patch takes it only with all members of
@@ -819,24 +950,31 @@ export type Atomic<T> = T extends readonly unknown[]
  */
 export function atomic<T>(value: T): Atomic<T>;
 
-/** A field of a patch that merges with concurrent changes. */
-export interface Change {
+/**
+ * A field of a patch that merges with concurrent changes. `V` is the type of field that it fits.
+ */
+export interface Change<V = unknown> {
+  readonly [FITS]?: V;
   /** Joins changes of one set: `addToSet('done').and(removeFromSet('open'))`. */
-  and(other: Change): Change;
+  and<Other>(other: Change<Other>): Change<V | Other>;
 }
 
 /**
  * Adds a whole number (default: 1) to a field that is an integer or missing. Concurrent additions
  * all count.
  */
-export function add(by?: number | bigint): Change;
+export function add(by?: number | bigint): Change<number>;
 /**
  * Appends the elements that an array of texts and integers lacks. The array keeps its order. A
  * missing field becomes a sorted set.
  */
-export function addToSet(...elements: (string | number | bigint)[]): Change;
+export function addToSet<E extends string | number | bigint>(
+  ...elements: E[]
+): Change<readonly E[]>;
 /** Removes all copies of these elements from such a field. A concurrent addition wins. */
-export function removeFromSet(...elements: (string | number | bigint)[]): Change;
+export function removeFromSet<E extends string | number | bigint>(
+  ...elements: E[]
+): Change<readonly E[]>;
 
 export interface Register<T = Value> extends Handle<T | null> {
   /**

@@ -19,6 +19,7 @@ import type {
   Json,
   Level,
   Membership,
+  NumberPath,
   Patch,
   Paths,
   Query,
@@ -283,7 +284,13 @@ export class Client implements AsyncDisposable {
   /** Returns the count with up to 8 sums, minima and maxima. */
   aggregate<T = unknown>(
     address: Address,
-    options?: NoInfer<CountOptions<T> & { sum?: Paths<T>; min?: Paths<T>; max?: Paths<T> }>,
+    options?: NoInfer<
+      CountOptions<T> & {
+        sum?: NumberPath<T> | readonly NumberPath<T>[];
+        min?: Paths<T>;
+        max?: Paths<T>;
+      }
+    >,
   ): Promise<Aggregates>;
   /**
    * Deletes the keys of a collection or keyspace, and returns their number. `dryRun` only counts.
@@ -363,13 +370,13 @@ export class Client implements AsyncDisposable {
   addMember(group: string, user: string, role: string, options?: CallOptions): Promise<void>;
   removeMember(group: string, user: string, options?: CallOptions): Promise<void>;
   /**
-   * Returns an invitation for one person, valid for `expiresIn` seconds (default and limit: 7
-   * days). A page accepts its `code`.
+   * Returns an invitation for `uses` people (default 1, at most 500), valid for `expiresIn` seconds
+   * (default and limit: 7 days). A page accepts its `code`.
    */
   invite(
     group: string,
     role: string,
-    options?: CallOptions & { email?: string; expiresIn?: number },
+    options?: CallOptions & { email?: string; uses?: number; expiresIn?: number },
   ): Promise<{ readonly id: string; readonly code: string }>;
   /** Yields the memberships of a user. It needs `read:access`. */
   groups(options: CallOptions & { user: string }): AsyncGenerator<Membership, void>;

@@ -158,13 +158,13 @@ async function launch(directory, args, attempts = 3) {
 }
 
 // Serves the client's files from a server that is not a node, as an application does. So pages load
-// without any node.
-export async function site() {
+// without any node. `pages` has further files, by their paths.
+export async function site(pages = {}) {
   const types = { js: 'text/javascript', wasm: 'application/wasm', html: 'text/html' };
   const server = createSite(({ url }, response) => {
     const path = url.split('?')[0].replace('/shoal/', '');
     try {
-      const bytes = readFileSync(join(FILES, path));
+      const bytes = pages[path] ?? readFileSync(join(FILES, path));
       response
         .writeHead(200, { 'content-type': types[path.split('.').pop()] ?? 'text/plain' })
         .end(bytes);

@@ -108,3 +108,40 @@ test('what a tab does not keep is remote, and nothing waits for it', async (t) =
   await assert.rejects(loaded, BAD);
   assert.deepEqual(shown(live), ['', false, true]);
 });
+
+test('the last rows follow additions and deletions, and grow backwards', async (t) => {
+  const [db, list, all] = await keeping(t, { last: 2 });
+  const live = (await list.loaded()).live();
+  const newest = list.live({ reverse: true, limit: 2 });
+  const count = list.live({ count: true });
+  assert.deepEqual([live, newest].map(shown), [
+    ['de', false, true],
+    ['ed', true, false],
+  ]);
+  assert.deepEqual([list.range, count.value.count], [{ last: 2 }, 2]);
+
+  await all.insert({ id: 'f', n: 1 }).acked;
+  await shows(live, 'ef');
+  await all.delete('f').acked;
+  await shows(live, 'de');
+  assert.equal(list.live('a').value, undefined);
+
+  // The option only widens, so a component can pass it with a growing number.
+  for (const last of [4, 3]) db.documents('docs/list', { keep: { last } });
+  assert.deepEqual([list.state, count.value.beyondRange], ['loading', true]);
+  await list.loaded();
+  assert.deepEqual([ids(live.value), count.value.count], ['bcde', 4]);
+
+  await db.offline();
+  await list.insert({ id: 'g', n: 1 });
+  list.keep({ last: 1 });
+  await shows(live, 'eg');
+  await db.online();
+  await shows(live, 'g');
+
+  list.keep({ last: 99 });
+  await list.loaded();
+  assert.deepEqual(shown(live), ['abcdeg', true, false]);
+  for (const keep of [{ last: 0 }, { last: 1.5 }, { last: 1, prefix: 'a' }])
+    assert.throws(() => list.keep(keep), BAD);
+});

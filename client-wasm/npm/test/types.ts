@@ -5,6 +5,7 @@ import {
   addToSet,
   atomic,
   open,
+  removeFromSet,
   ShoalError,
   type Row,
   type Shoal,
@@ -12,6 +13,7 @@ import {
   type Value,
 } from 'shoal-client';
 import { commit, lock, snapshot, transaction, versioned } from 'shoal-client/consistent';
+import { presence } from 'shoal-client/presence';
 import { useShoal } from 'shoal-client/react';
 import { Client, Operation, UnknownOutcome, atomic as atomicOfServer } from 'shoal-client/server';
 
@@ -213,4 +215,56 @@ export async function example(): Promise<number> {
     await shoal.refreshToken();
   await shoal.logout({ force: true });
   return rows.length;
+}
+
+interface Message {
+  id: string;
+  text: string;
+  at: number;
+  kind: 'text' | 'photo';
+  words: string[];
+}
+
+export async function chat(shoal: Shoal): Promise<number> {
+  const messages = shoal.documents<Message>('chat/messages', { keep: { last: 50 } });
+  messages.insert({ id: shoal.newId(), text: 'a', at: shoal.now(), kind: 'text', words: [] });
+  messages.live({ where: { words: { all: ['a'] }, text: { contains: 'a' }, kind: { ge: 'p' } } });
+  messages.live({ where: { or: [{ at: 1 }, { text: 'a' }], words: 'a' } });
+  // @ts-expect-error a number is compared with a number
+  messages.live({ where: { at: '5' } });
+  // @ts-expect-error also by an operator
+  messages.live({ where: { at: { in: ['5'] } } });
+  // @ts-expect-error no such operator
+  messages.live({ where: { at: { gt: 1, lte: 5 } } });
+  // @ts-expect-error nor such a field in a branch
+  messages.live({ where: { or: [{ at: 1, txet: 'a' }] } });
+  // @ts-expect-error only texts have a prefix
+  messages.live({ where: { at: { prefix: '5' } } });
+  // @ts-expect-error no such kind
+  messages.live({ where: { kind: 'txet' } });
+  // @ts-expect-error it would throw
+  messages.live({ where: { text: undefined } });
+  // @ts-expect-error so could this
+  await messages.find({ where: { text: ['a'].at(0) } });
+
+  messages.update('a', { at: add(1), words: addToSet('a').and(removeFromSet('b')) });
+  // @ts-expect-error a number is no set
+  messages.update('a', { at: addToSet('x') });
+  // @ts-expect-error an array is no counter
+  messages.update('a', { words: add(1) });
+  // @ts-expect-error the elements are texts
+  messages.update('a', { words: addToSet(1) });
+  // @ts-expect-error a write takes no options
+  messages.update('a', {}, { expiresIn: 2 });
+
+  // @ts-expect-error texts have no sum
+  messages.live({ sum: 'text' });
+  const { sum, max } = await messages.aggregate({ sum: 'at', max: ['at', 'text'] });
+  // @ts-expect-error the query has not named it
+  sum.typo;
+
+  const room = presence<{ name: string }>(shoal, 'presence/room');
+  room.enter({ name: 'Ada' });
+  useShoal(room).map(({ state, typing }) => typing && state.name.length);
+  return sum.at + (max.at ?? 0) + useShoal(messages.live({ count: true })).count;
 }

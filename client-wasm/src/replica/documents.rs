@@ -118,6 +118,16 @@ impl Replica {
         self.outbox.rebase(id, entry);
     }
 
+    /// Lets an entry go on without its read, which was forbidden. The right `insert` creates keys
+    /// that its holder cannot read. Without that right, the write is forbidden, too.
+    pub(super) fn skip_read(&mut self, id: EntryId) {
+        let Some(entry) = self.outbox.entry(id) else { return };
+        let entry =
+            Entry { reads: Some(Reads { is_due: false, count: READS_MAX }), ..entry.clone() };
+        self.delivery.withdraw(id);
+        self.outbox.rebase(id, entry);
+    }
+
     /// Handles a refusal that a read can cure. Returns false for any other.
     pub(super) fn read_again(&mut self, now: Now, id: EntryId, error: &RequestError) -> bool {
         let Some(entry) = self.outbox.entry(id) else { return false };

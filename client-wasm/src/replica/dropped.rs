@@ -8,7 +8,7 @@
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
-use shoal_protocol::time::Instant;
+use shoal_protocol::time::{Instant, WallTime};
 
 use super::journal::Record;
 use super::{Collection, Effect, EntryId, Replica};
@@ -16,7 +16,12 @@ use super::{Collection, Effect, EntryId, Replica};
 impl Replica {
     /// Stores the settings of a keyspace. If its name belonged to another keyspace before, that one
     /// was dropped.
-    pub(super) fn on_keyspace(&mut self, info: KeyspaceInfo, out: &mut Vec<Effect>) {
+    pub(super) fn on_keyspace(
+        &mut self,
+        wall: WallTime,
+        info: KeyspaceInfo,
+        out: &mut Vec<Effect>,
+    ) {
         let id = info.id;
         let before = self.keyspaces.iter().find(|known| known.name == info.name && known.id != id);
         let before = before.map(|known| known.id);
@@ -30,9 +35,9 @@ impl Replica {
             self.keyspaces.retain(|known| known.id != before);
             self.journal.note(Record::Keyspace(before));
             for collection in self.held_of(before) {
-                let range = self.range(&collection);
+                let keep = self.keep(&collection);
                 self.release(&collection, out);
-                self.hold(Collection { keyspace: id, ..collection }, range, out);
+                self.hold(wall, Collection { keyspace: id, ..collection }, keep, out);
             }
         }
     }

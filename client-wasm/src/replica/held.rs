@@ -11,7 +11,8 @@
 //! the key's empty state.
 
 use std::cell::RefCell;
-use std::cmp::{max, min};
+
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +26,7 @@ use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::{Day, Instant};
 
 use super::pages::Pages;
+use super::progress::{KeyRange, Progress};
 use super::seen::{Proofs, Seen};
 
 /// The id of a collection.
@@ -45,57 +47,9 @@ impl Collection {
         place.keyspace == self.keyspace && place.collection == self.name
     }
 
-    pub(super) fn start(&self) -> Place {
+    pub(crate) fn start(&self) -> Place {
         Place { keyspace: self.keyspace, collection: self.name.clone(), key: Bytes::new() }
     }
-}
-
-/// The keys from `from` on, and before `to`. The default is empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyRange {
-    pub from: Bytes,
-    pub to: Bytes,
-}
-
-impl KeyRange {
-    /// Returns the range of all keys that a page can name. No text has the byte 255.
-    #[must_use]
-    pub const fn all() -> Self {
-        Self { from: Bytes::new(), to: Bytes::from_static(&[255]) }
-    }
-
-    /// Returns whether `key` lies in the range.
-    #[must_use]
-    pub fn contains(&self, key: &Bytes) -> bool {
-        self.from <= *key && *key < self.to
-    }
-
-    /// Returns whether no key lies in the range.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.to <= self.from
-    }
-
-    pub(super) fn overlap(&self, other: &Self) -> Self {
-        Self { from: max(&self.from, &other.from).clone(), to: min(&self.to, &other.to).clone() }
-    }
-}
-
-/// How complete a collection is.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Progress {
-    /// Where the subscription continues.
-    pub(super) cursor: Option<Bytes>,
-    /// The keys that are held.
-    pub(super) range: KeyRange,
-    /// The part of `range` that a subscription has sent whole, at least once.
-    pub(super) listed: KeyRange,
-    /// Whether the node has forbidden the subscription on this connection.
-    #[serde(skip)]
-    pub(super) is_forbidden: bool,
-    /// When to subscribe again, after the subscription ended.
-    #[serde(skip)]
-    pub(super) again_at: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -136,11 +90,12 @@ impl Held {
         self.pages.get(place).map(|(_, proofs)| proofs.last() != Some(&OWN_WRITES_ONLY))
     }
 
-    /// Returns the keys of a collection that a node has sent, or has acknowledged a write to.
-    pub(super) fn held_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
+    /// Returns the keys in a range that a node has sent, or has acknowledged a write to.
+    pub(super) fn held_keys(&self, collection: &Collection, range: &KeyRange) -> SortedSet<Bytes> {
         let mut keys = SortedSet::new();
-        self.pages.each_row(collection, |[key, ..]| {
+        self.pages.each_row_descending(collection, range, |[key, ..]| {
             keys.insert(Bytes::copy_from_slice(key));
+            ControlFlow::Continue(())
         });
         keys
     }

@@ -8,7 +8,7 @@
 //! Source: docs/decisions/0089.
 
 use std::borrow::Cow;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
@@ -97,14 +97,28 @@ impl Pages {
             .take_while(|(start, _)| collection.has(start))
     }
 
-    /// Calls `visit` with each row of a collection, in order.
-    pub(super) fn each_row(&self, collection: &Collection, mut visit: impl FnMut(EncodedRow<'_>)) {
-        for (_, page) in self.of(collection) {
+    /// Calls `visit` with each row in a range, from the greatest key down, until it breaks. It does
+    /// not see the draft, so `publish_draft` must follow the last change.
+    pub(super) fn each_row_descending(
+        &self,
+        collection: &Collection,
+        range: &KeyRange,
+        mut visit: impl FnMut(EncodedRow<'_>) -> ControlFlow<()>,
+    ) {
+        let pages: Vec<_> =
+            self.of(collection).take_while(|(start, _)| start.key < range.to).collect();
+        for (start, page) in pages.into_iter().rev() {
             let page = page.to_vec();
+            let mut rows = Vec::new();
             let mut at = 0;
             while let Some((row, end)) = row_at(&page, at) {
-                visit(row);
+                rows.push(row);
                 at = end;
+            }
+
+            let mut in_range = rows.into_iter().rev().filter(|[key, ..]| range.contains(key));
+            if in_range.try_for_each(&mut visit).is_break() || start.key <= range.from {
+                return;
             }
         }
     }
@@ -117,6 +131,11 @@ impl Pages {
             starts.push(start.clone());
         }
         for start in starts {
+            // The pages between the two ends stay as they are.
+            let is_last = range.to == KeyRange::all().to;
+            if is_last && range.from <= start.key {
+                break;
+            }
             let page = self.by_start.get(&start).map(|page| page.to_vec()).unwrap_or_default();
             let kept = &page[find(&page, &range.from, 0).start..];
             let kept = &kept[..find(kept, &range.to, 0).start];
@@ -166,7 +185,7 @@ impl Pages {
         self.publish(start, &bytes[..cut]);
     }
 
-    fn publish_draft(&mut self) {
+    pub(super) fn publish_draft(&mut self) {
         if let Some(Draft { start, bytes, .. }) = self.draft.take() {
             self.publish(start, &bytes);
         }
@@ -248,8 +267,11 @@ mod tests {
                     stored.publish(start.clone(), pages.by_start.get(&start).map_or(&[], |page| page));
                 }
                 let mut found = Vec::new();
-                for name in 0..2 {
-                    stored.each_row(&collection(name), |[_, object, _]| found.push(object.to_vec()));
+                for name in (0..2).rev() {
+                    stored.each_row_descending(&collection(name), &KeyRange::all(), |[_, object, _]| {
+                        found.insert(0, object.to_vec());
+                        ControlFlow::Continue(())
+                    });
                 }
                 prop_assert_eq!(found, model.values().flatten().cloned().collect::<Vec<_>>());
             }

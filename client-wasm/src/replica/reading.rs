@@ -11,7 +11,7 @@ use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::WallTime;
 
 use super::seen::Seen;
-use super::{Blob, Collection, EntryId, Failure, KeyRange, Replica, WriteId};
+use super::{Blob, Collection, EntryId, Failure, Keep, KeyRange, Replica, WriteId};
 
 /// This replica does not know the key: it is not held, or its range has not arrived completely. Ask
 /// a node.
@@ -90,7 +90,23 @@ impl Replica {
             .unwrap_or_default()
     }
 
-    /// Returns the part of that range that has arrived whole, unless it is empty.
+    /// Returns what the pages want of a collection.
+    #[must_use]
+    pub fn keep(&self, collection: &Collection) -> Keep {
+        self.held
+            .collections
+            .get(collection)
+            .map(|progress| progress.keep.clone())
+            .unwrap_or_default()
+    }
+
+    /// Returns how many of the last rows of a collection were wanted, and have arrived.
+    #[must_use]
+    pub fn arrived_count(&self, collection: &Collection) -> u32 {
+        self.held.collections.get(collection).map_or(0, |progress| progress.arrived_count)
+    }
+
+    /// Returns the part of the held range that has arrived whole, unless it is empty.
     #[must_use]
     pub fn listed(&self, collection: &Collection) -> Option<&KeyRange> {
         self.held
@@ -100,10 +116,10 @@ impl Replica {
             .filter(|listed| !listed.is_empty())
     }
 
-    /// Returns the keys of a collection that a node has sent, or has acknowledged a write to.
+    /// Returns the keys in a range that a node has sent, or has acknowledged a write to.
     #[must_use]
-    pub fn held_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
-        self.held.held_keys(collection)
+    pub fn held_keys(&self, collection: &Collection, range: &KeyRange) -> SortedSet<Bytes> {
+        self.held.held_keys(collection, range)
     }
 
     /// Returns the held keys of a collection with counters that the session has added to, or with

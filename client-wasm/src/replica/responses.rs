@@ -107,6 +107,9 @@ impl Replica {
             self.lose_session(EntryId::NONE, out);
             return self.reconnect(out);
         }
+        if matches!(error, RequestError::Forbidden { .. }) && self.delivery.is_reading(id) {
+            return self.skip_read(id);
+        }
         if self.read_again(now, id, &error) {
             return;
         }

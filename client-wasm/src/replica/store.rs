@@ -172,4 +172,4 @@ fn entry(table: Table, value: &Blob) -> Result<Entry, StoreError> {
 }
 
 /// Version of all values.
-const FORMAT: u16 = 9;
+const FORMAT: u16 = 10;

@@ -1,24 +1,36 @@
 //! Subscriptions: one watch for each held collection, and what the host is told about it.
 //!
-//! Shape: a subscription sends one request after the other (`shoal_client::watching`). It is *live*
-//! when it has listed the collection, or has received the changes since its stored cursor. Until
-//! then its requests have a short deadline, because a node reports only at the deadline that
-//! nothing has changed.
-//! Invariant: a cursor is never stored before the rows that came with it.
+//! A subscription sends one request after the other:
+//!
+//! 1. It asks for a *cursor* that marks the present, unless it has a stored one.
+//! 2. It lists the held keys that the cursor does not cover yet, page by page, from the greatest
+//!    down. Each page is stored as done, so a new connection or a wider range repeats none.
+//! 3. It asks for the changes after the cursor, again and again. If the nodes no longer have them,
+//!    it goes back to 1.
+//!
+//! It is *live* when it has listed all keys after a new cursor, or has received the changes since a
+//! stored one. Until then its requests have a short deadline, because a node reports only at the
+//! deadline that nothing has changed.
+//!
+//! Invariants:
+//! - A page is read after the cursor was made, so no change falls between them.
+//! - A cursor is never stored before the rows that came with it.
+//!
+//! Source: docs/decisions/0161-ranges-grow-by-pages.md.
 
 use bytes::Bytes;
-use shoal_client::watching::{WatchEvent, Watching};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientResponse, DataRequest, Get, Row};
+use shoal_protocol::client::{ClientResponse, DataRequest, Get, Got, Page, Scan, ScanScope};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::RequestId;
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::Now;
+use shoal_protocol::watch::{Changes, Watch};
 
 use super::{Action, DEADLINE_MS, QueryError, RequestPurpose, Tab};
 use crate::conversation::BrowserRequest;
-use crate::replica::{Collection, Input, KeyRange, ServerRows};
+use crate::replica::{Collection, Gap, Input, KeyRange, ListedRange, ServerRows};
 
 /// The state of a subscription. It ends with the connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,73 +47,80 @@ pub enum SubscriptionState {
 #[derive(Debug)]
 pub(super) struct Subscription {
     collection: Collection,
-    watching: Watching,
+    cursor: Option<Bytes>,
     /// The open request.
     pub(super) request: Option<RequestId>,
+    step: Step,
+    /// The keys that have changed locally since it was last live. A page may not have them yet.
+    changed: SortedSet<Bytes>,
+    /// Whether the cursor has reached the present during this connection.
+    is_current: bool,
+    /// Whether the host was told so, and no listing has begun since.
     is_live: bool,
     /// Whether it was live, and its last request has ended without a change.
     is_idle: bool,
-    /// Set while the whole collection is sent again: the held keys that have not come yet. Keys
-    /// that are left at the end no longer exist.
-    not_listed: Option<SortedSet<Bytes>>,
-    /// Keys that are read one by one if the listing lacks them. The listing may be older than a
-    /// local write. It also has no tombstones, which tell how much of the session's running totals
-    /// was deleted.
+    /// The rows that have come since it began to catch up.
+    backlog_count: usize,
+}
+
+/// What the open request is for.
+#[derive(Debug)]
+enum Step {
+    /// A cursor, or the changes after it.
+    Watching,
+    /// A page of a gap.
+    Listing(Gap),
+    /// One of the keys that a page lacks.
+    Reading(Place, UnconfirmedPage),
+}
+
+/// A page that has arrived, and lacks some keys that are held.
+#[derive(Debug)]
+struct UnconfirmedPage {
+    /// The keys that it covers.
+    range: KeyRange,
+    /// The held keys that it lacks. Those that are left at the end no longer exist.
+    missing: SortedSet<Bytes>,
+    /// Keys that are read one by one. The page may be older than a local write. It also has no
+    /// tombstones, which tell how much of the session's running totals was deleted.
     to_read: SortedSet<Bytes>,
-    /// The one of these that the open request reads.
-    reading: Option<Place>,
 }
 
 impl Tab {
     pub(super) fn subscribe(
         &mut self,
+        now: Now,
         collection: Collection,
         cursor: Option<Bytes>,
         out: &mut Vec<Action>,
     ) {
-        let place = Place {
-            keyspace: collection.keyspace,
-            collection: collection.name.clone(),
-            key: Bytes::new(),
-        };
-        let kept = cursor.and_then(|cursor| codec::decode::<Watching>(&cursor).ok());
-        let is_new = kept.is_none();
-        let watching = kept.unwrap_or_else(|| Watching::new(place, true));
+        // A wider range replaces the subscription, which has nothing to catch up on if it was live.
+        let was_current = self.subscription(&collection).is_some_and(|open| open.is_current);
         self.unsubscribe(&collection);
         self.subscriptions.push(Subscription {
             collection: collection.clone(),
-            watching,
+            is_current: was_current && cursor.is_some(),
+            cursor,
             request: None,
+            step: Step::Watching,
+            changed: SortedSet::new(),
             is_live: false,
             is_idle: false,
-            not_listed: None,
-            to_read: SortedSet::new(),
-            reading: None,
+            backlog_count: 0,
         });
-        if is_new {
-            self.begin_listing(&collection);
-        }
-        self.continue_subscription(collection, out);
-    }
-
-    fn begin_listing(&mut self, collection: &Collection) {
-        let held = self.replica.held_keys(collection);
-        let own = self.replica.own_keys(collection);
-        if let Some(subscription) = self.subscription(collection) {
-            // Only held keys can turn out to be gone. Without any, the listing can be interrupted
-            // and continue from its cursor.
-            subscription.not_listed = (!held.is_empty()).then_some(held);
-            subscription.to_read = own;
-        }
+        self.continue_subscription(now, &collection, out);
     }
 
     /// Keeps a listing in progress from dropping a key that has changed locally.
     pub(super) fn note_change(&mut self, place: &Place) {
-        if let Some(Subscription { not_listed: Some(not_listed), to_read, .. }) =
-            self.subscription(&Collection::of(place))
-            && not_listed.contains(&place.key)
+        let Some(open) = self.subscription(&Collection::of(place)) else { return };
+        if !open.is_live {
+            open.changed.insert(place.key.clone());
+        }
+        if let Step::Reading(_, page) = &mut open.step
+            && page.missing.contains(&place.key)
         {
-            to_read.insert(place.key.clone());
+            page.to_read.insert(place.key.clone());
         }
     }
 
@@ -116,25 +135,55 @@ impl Tab {
     /// Returns the deadline for the next request of a subscription.
     pub(super) fn subscription_deadline_ms(&mut self, collection: &Collection) -> u32 {
         let has_failed = self.has_subscription_failed;
-        match self.subscription(collection) {
+        let waits =
+            |open: &&mut Subscription| open.cursor.is_some() && matches!(open.step, Step::Watching);
+        match self.subscription(collection).filter(waits) {
             Some(open) if open.is_idle => 3 * WAIT_MS,
-            Some(open) if open.is_live => WAIT_MS,
-            Some(open) if open.watching.is_waiting() && !has_failed => CATCH_UP_MS,
+            Some(open) if open.is_current => WAIT_MS,
+            Some(_) if !has_failed => CATCH_UP_MS,
             Some(_) | None => DEADLINE_MS,
         }
     }
 
-    /// Sends the next request of a subscription.
-    fn continue_subscription(&mut self, collection: Collection, out: &mut Vec<Action>) {
-        let KeyRange { from, to } = self.replica.range(&collection);
-        let Some(subscription) = self.subscription(&collection) else { return };
-        let body = BrowserRequest::Data(match subscription.reading.clone() {
-            Some(place) => DataRequest::Get(Get { place, r: None, min_ctx: None, level: None }),
-            None => subscription.watching.request_within(Some(from), Some(to)),
-        });
-        let request =
-            self.send_request(RequestPurpose::Subscription(collection.clone()), body, out);
-        if let Some(subscription) = self.subscription(&collection) {
+    /// Sends the next request of a subscription, and tells the host its state.
+    fn continue_subscription(&mut self, now: Now, collection: &Collection, out: &mut Vec<Action>) {
+        let KeyRange { from, to } = self.replica.range(collection);
+        let gap = self.replica.gap(now.wall, collection);
+        let Some(subscription) = self.subscription(collection) else { return };
+
+        let cursor = subscription.cursor.clone();
+        let is_complete = cursor.is_some() && gap.is_none();
+        let request = match gap.filter(|_| cursor.is_some()) {
+            Some(gap) => {
+                let scan = next_page(collection, &gap);
+                subscription.step = Step::Listing(gap);
+                DataRequest::Scan(scan)
+            }
+            None => {
+                subscription.step = Step::Watching;
+                let watch = Watch::new(collection.start(), cursor);
+                DataRequest::Watch(Watch { from: Some(from), to: Some(to), ..watch })
+            }
+        };
+
+        let is_live = subscription.is_current && is_complete;
+        if is_live && !subscription.is_live {
+            subscription.changed = SortedSet::new();
+            out.push(Action::Subscription(collection.clone(), SubscriptionState::Live));
+        }
+        subscription.is_live = is_live;
+        self.send_for_subscription(collection, request, out);
+    }
+
+    fn send_for_subscription(
+        &mut self,
+        collection: &Collection,
+        request: DataRequest,
+        out: &mut Vec<Action>,
+    ) {
+        let purpose = RequestPurpose::Subscription(collection.clone());
+        let request = self.send_request(purpose, BrowserRequest::Data(request), out);
+        if let Some(subscription) = self.subscription(collection) {
             subscription.request = request;
         }
     }
@@ -147,73 +196,154 @@ impl Tab {
         response: Result<ClientResponse, RequestError>,
         out: &mut Vec<Action>,
     ) {
-        let is_partial = self.replica.range(collection) != KeyRange::all();
         let Some(subscription) = self.subscription(collection) else { return };
-
         let response = match response {
             Ok(response) => response,
             Err(error) => {
                 return self.subscription_failed(now, collection, QueryError::Refused(error), out);
             }
         };
-        let horizon = response.horizon();
-        let has_caught_up =
-            !subscription.is_live && subscription.watching.is_waiting() && ends_backlog(&response);
-        let events = match (subscription.reading.take(), response) {
-            // A single read after the listing. `CaughtUp` leads to the next one, if there is one.
-            (Some(Place { collection, key, .. }), ClientResponse::Got(got)) => {
-                let row = Row { collection, key, object: got.object, context: Some(got.context) };
-                Some(vec![WatchEvent::Changed(row), WatchEvent::CaughtUp])
+
+        match (std::mem::replace(&mut subscription.step, Step::Watching), response) {
+            (Step::Watching, ClientResponse::Changes(changes)) => {
+                self.on_changes(now, collection, changes, out)
             }
-            (_, response) => subscription.watching.on_response(response),
-        };
-        let Some(mut events) = events else {
-            return self.subscription_failed(now, collection, QueryError::Incomplete, out);
-        };
-        if has_caught_up {
-            events.push(WatchEvent::CaughtUp);
+            (Step::Listing(gap), ClientResponse::Page(page)) if page.complete => {
+                let changed = subscription.changed.clone();
+                let Some(range) = covered_by(&page, gap) else {
+                    return self.subscription_failed(now, collection, QueryError::Incomplete, out);
+                };
+                let mut unconfirmed = self.compare_page(now, collection, range, &page);
+                for key in changed.into_iter().filter(|key| unconfirmed.missing.contains(key)) {
+                    unconfirmed.to_read.insert(key);
+                }
+                self.on_page(now, collection, page, out);
+                self.confirm_page(now, collection, unconfirmed, out);
+            }
+            (Step::Reading(place, mut page), ClientResponse::Got(got)) => {
+                let Got { object, context, horizon, .. } = got;
+                self.handle(
+                    now,
+                    Input::Rows(ServerRows::one(&place, object, context, horizon)),
+                    out,
+                );
+                page.missing.remove(&place.key);
+                page.to_read.remove(&place.key);
+                self.confirm_page(now, collection, page, out);
+            }
+            _ => return self.subscription_failed(now, collection, QueryError::Incomplete, out),
         }
-        subscription.is_live &= subscription.watching.is_waiting();
-        subscription.is_idle = subscription.is_live && events.is_empty();
-        if !subscription.is_live {
+
+        if self.subscription(collection).is_some_and(|open| !open.is_live) {
             out.push(Action::Subscription(collection.clone(), SubscriptionState::Behind));
         }
+    }
 
-        // While the whole collection is sent again, no cursor is stored, because the list
-        // `not_listed` is not stored either.
-        let cursor = subscription
-            .not_listed
-            .is_none()
-            .then(|| codec::encode(&subscription.watching).freeze());
-        // Hand the rows to the replica in one input, so that they are committed with their cursor.
-        let mut rows = Vec::with_capacity(events.len());
-        let mut end = None;
-        for event in events {
-            if let WatchEvent::Changed(row) = event {
-                subscription.not_listed.as_mut().map(|not_listed| not_listed.remove(&row.key));
-                subscription.to_read.remove(&row.key);
-                rows.push(row);
-            } else {
-                end = Some(event);
-            }
+    fn on_changes(
+        &mut self,
+        now: Now,
+        collection: &Collection,
+        changes: Changes,
+        out: &mut Vec<Action>,
+    ) {
+        let Changes { rows, cursor, horizon, has_more } = changes;
+        let is_partial = self.replica.range(collection) != KeyRange::all();
+        let keep = self.replica.keep(collection);
+        let Some(subscription) = self.subscription(collection) else { return };
+
+        let is_first = subscription.cursor.is_none();
+        if is_first && cursor.is_none() {
+            return self.subscription_failed(now, collection, QueryError::Incomplete, out);
         }
+
+        // Of a long backlog, all but the last keys would be dropped again. Listing these is
+        // quicker.
+        let is_catching_up = has_more && !subscription.is_current && !is_first;
+        subscription.backlog_count =
+            if is_catching_up { subscription.backlog_count + rows.len() } else { 0 };
+        let skips_backlog =
+            keep.range.is_empty() && subscription.backlog_count > keep.last_count as usize;
+        let cursor = cursor.filter(|_| !skips_backlog);
+
+        subscription.cursor.clone_from(&cursor);
+        subscription.is_idle = subscription.is_live && rows.is_empty() && cursor.is_some();
+        // Waiting for an empty response would never end in a busy collection.
+        let was_current = subscription.is_current;
+        subscription.is_current = cursor.is_some() && (was_current || is_first || !has_more);
+
         // The cursor of a range also passes the changes of other keys. The next connection should
         // not read these again.
-        if !rows.is_empty() || is_partial && subscription.watching.is_waiting() {
-            let cursor = cursor.filter(|_| end.is_none());
-            self.handle(
-                now,
-                Input::Rows(ServerRows { collection: collection.clone(), rows, horizon, cursor }),
-                out,
-            );
+        let is_worth_storing = !rows.is_empty() || is_partial || !was_current;
+        if cursor.is_none() {
+            self.handle(now, Input::WatchRestarted(collection.clone()), out);
+        } else if is_worth_storing {
+            // One input has the rows and their cursor, so that they are committed together.
+            let received = ServerRows { collection: collection.clone(), rows, horizon, cursor };
+            self.handle(now, Input::Rows(received), out);
         }
-        match end {
-            Some(WatchEvent::CaughtUp) => self.caught_up(now, collection, out),
-            Some(WatchEvent::Restarted) => self.begin_listing(collection),
-            Some(WatchEvent::Changed(_) | WatchEvent::Progress) | None => {}
+        self.continue_subscription(now, collection, out);
+    }
+
+    /// Finds the held keys that a page lacks, and those of them that must be read one by one.
+    fn compare_page(
+        &self,
+        now: Now,
+        collection: &Collection,
+        range: KeyRange,
+        page: &Page,
+    ) -> UnconfirmedPage {
+        let mut missing = self.replica.held_keys(collection, &range);
+        let mut to_read = SortedSet::new();
+        for key in self.replica.own_keys(collection) {
+            if range.contains(&key) {
+                to_read.insert(key);
+            }
+        }
+        for row in &page.rows {
+            missing.remove(&row.key);
+            to_read.remove(&row.key);
         }
 
-        self.continue_subscription(collection.clone(), out);
+        for key in missing.iter() {
+            let place = Place { key: key.clone(), ..collection.start() };
+            // Only a read tells a key that was deleted from one that has not reached this region.
+            if self.replica.may_be_missing_in_region(&place, now.wall) {
+                to_read.insert(place.key);
+            }
+        }
+        UnconfirmedPage { range, missing, to_read }
+    }
+
+    fn on_page(&mut self, now: Now, collection: &Collection, page: Page, out: &mut Vec<Action>) {
+        let Page { mut rows, horizon, .. } = page;
+        // The replica stores rows most quickly in ascending order.
+        if rows.first().map(|row| &row.key) > rows.last().map(|row| &row.key) {
+            rows.reverse();
+        }
+        let received = ServerRows { collection: collection.clone(), rows, horizon, cursor: None };
+        self.handle(now, Input::Rows(received), out);
+    }
+
+    /// Reads the next key that a page has left in doubt. After the last one, its range is listed.
+    fn confirm_page(
+        &mut self,
+        now: Now,
+        collection: &Collection,
+        mut page: UnconfirmedPage,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(subscription) = self.subscription(collection) else { return };
+        if let Some(key) = page.to_read.pop_first() {
+            let place = Place { key, ..collection.start() };
+            subscription.step = Step::Reading(place.clone(), page);
+            let get = Get { place, r: None, min_ctx: None, level: None };
+            return self.send_for_subscription(collection, DataRequest::Get(get), out);
+        }
+
+        let listed =
+            ListedRange { collection: collection.clone(), range: page.range, gone: page.missing };
+        self.handle(now, Input::Listed(listed), out);
+        self.continue_subscription(now, collection, out);
     }
 
     fn subscription_failed(
@@ -235,42 +365,39 @@ impl Tab {
             out.push(Action::Subscription(collection.clone(), SubscriptionState::Failed(error)));
         }
     }
+}
 
-    fn caught_up(&mut self, now: Now, collection: &Collection, out: &mut Vec<Action>) {
-        let Some(subscription) =
-            self.subscriptions.iter_mut().find(|open| open.collection == *collection)
-        else {
-            return;
-        };
-        // Only a read tells a key that was deleted from one that has not reached this region.
-        if subscription.to_read.is_empty()
-            && let Some(not_listed) = &subscription.not_listed
-        {
-            for key in not_listed.iter() {
-                let place = Place { key: key.clone(), ..subscription.watching.place().clone() };
-                if self.replica.may_be_missing_in_region(&place, now.wall) {
-                    subscription.to_read.insert(place.key);
-                }
-            }
-        }
-        if let Some(key) = subscription.to_read.pop_first() {
-            subscription.reading = Some(Place { key, ..subscription.watching.place().clone() });
-            return;
-        }
-        subscription.is_live = true;
-        let gone = subscription.not_listed.take().unwrap_or_default();
-        let cursor = codec::encode(&subscription.watching).freeze();
-        self.handle(now, Input::CaughtUp { collection: collection.clone(), cursor, gone }, out);
-        out.push(Action::Subscription(collection.clone(), SubscriptionState::Live));
+/// Returns the request for the page of a gap that is next to the keys that are here.
+fn next_page(collection: &Collection, gap: &Gap) -> Scan {
+    let KeyRange { from, to } = gap.range.clone();
+    let scope = ScanScope::Collection(collection.name.clone());
+    let limit = gap.rows_max.min(PAGE_ROWS);
+    let scan = Scan { reverse: gap.descends, ..Scan::new(collection.keyspace, scope, limit) };
+
+    // The near end is where an earlier page has ended. That can be longer than a key, and so only
+    // fits into a cursor.
+    let cursor_at = |key| Some(codec::encode(&(&collection.name, key)).freeze());
+    if gap.descends {
+        Scan { from: Some(from), cursor: cursor_at(to), ..scan }
+    } else {
+        Scan { to: Some(to), cursor: cursor_at(from), ..scan }
     }
 }
 
-/// Returns whether the node has sent all changes so far. Waiting for an empty response would never
-/// end in a busy collection.
-const fn ends_backlog(response: &ClientResponse) -> bool {
-    matches!(response, ClientResponse::Changes(changes) if changes.cursor.is_some() && !changes.has_more)
+/// Returns the part of a gap that its page covers; `None` if the page's cursor is unreadable.
+fn covered_by(page: &Page, gap: Gap) -> Option<KeyRange> {
+    let Some(cursor) = &page.cursor else { return Some(gap.range) };
+    let (_, end): (Bytes, Bytes) = codec::decode(cursor).ok()?;
+    Some(if gap.descends {
+        KeyRange { from: end, ..gap.range }
+    } else {
+        KeyRange { to: end, ..gap.range }
+    })
 }
 
+/// Most rows of a page. Guess: storing them takes one task of some tens of milliseconds. Smaller
+/// pages need more round trips.
+const PAGE_ROWS: u32 = 500;
 /// How long a node waits for a change before it responds that there was none. A subscription that
 /// is dropped counts at its node until then, so only an idle one waits three times as long.
 const WAIT_MS: u32 = 20_000;

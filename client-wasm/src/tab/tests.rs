@@ -155,7 +155,9 @@ impl Rig {
     /// Returns a tab that holds a collection with the key `a`.
     fn holding() -> Self {
         let mut rig = Self::new();
-        rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
+        rig.act(|tab, out| {
+            tab.handle(now(), Input::Hold(collection(), KeyRange::all().into()), out)
+        });
         rig.list(vec![row("a", 1)]);
         rig
     }
@@ -180,6 +182,11 @@ impl Rig {
     }
 }
 
+/// Returns the cursor of a page that ends at this key.
+fn page_cursor(key: &'static str) -> Bytes {
+    codec::encode(&(collection().name, Bytes::from(key))).freeze()
+}
+
 fn shown(n: u64) -> Option<View> {
     Some(View::Register { values: vec![Value::json(n.to_string())] })
 }
@@ -187,7 +194,7 @@ fn shown(n: u64) -> Option<View> {
 #[test]
 fn a_held_collection_is_listed_and_then_followed() {
     let mut rig = Rig::new();
-    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
+    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all().into()), out));
     assert_eq!(rig.view("b"), None, "no node has said that it does not exist");
     rig.list(vec![row("a", 1)]);
     assert_eq!((rig.view("a"), rig.view("b")), (shown(1), Some(View::Absent)));
@@ -204,24 +211,27 @@ fn a_held_collection_is_listed_and_then_followed() {
 #[test]
 fn a_first_listing_continues_where_it_was_interrupted() {
     let mut rig = Rig::new();
-    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
+    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all().into()), out));
     rig.changes(vec![], Some("begin"));
     rig.respond(ClientResponse::Page(Page {
-        rows: vec![row("a", 1)],
-        cursor: Some("a".into()),
+        rows: vec![row("b", 2)],
+        cursor: Some(page_cursor("b")),
         complete: true,
         horizon: Day::NONE,
         ..Page::default()
     }));
     rig.in_flight.clear();
     rig.connect();
+    assert_eq!((rig.view("a"), rig.view("c")), (None, Some(View::Absent)));
     let request = rig.respond(ClientResponse::Page(Page {
-        rows: vec![row("b", 2)],
+        rows: vec![row("a", 1)],
         complete: true,
         horizon: Day::NONE,
         ..Page::default()
     }));
-    assert!(matches!(request, Data(DataRequest::Scan(scan)) if scan.cursor == Some("a".into())));
+    assert!(
+        matches!(request, Data(DataRequest::Scan(scan)) if scan.reverse && scan.cursor == Some(page_cursor("b")))
+    );
     assert_eq!(
         (rig.view("a"), rig.view("b"), rig.view("c")),
         (shown(1), shown(2), Some(View::Absent))
@@ -235,7 +245,7 @@ fn a_first_listing_continues_where_it_was_interrupted() {
 #[test]
 fn keys_that_a_new_listing_does_not_have_are_gone() {
     let mut rig = Rig::new();
-    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
+    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all().into()), out));
     rig.list(vec![row("a", 1), row("b", 1)]);
     rig.changes(vec![], None);
     rig.list(vec![row("b", 2)]);
@@ -332,7 +342,7 @@ fn a_dropped_keyspace_is_replaced_by_its_successor_and_its_open_writes_are_given
 #[test]
 fn a_write_in_flight_to_a_dropped_keyspace_is_given_up_only_after_its_response() {
     let mut rig = Rig::new();
-    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
+    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all().into()), out));
     let operation = Operation::CounterAdd { by: 4 };
     let write =
         LocalWrite { id: WriteId(1), place: place("b"), operation, basis: Basis::Now, level: None };
@@ -507,7 +517,7 @@ fn a_forbidden_collection_loses_its_rows_and_is_listed_again_on_request() {
         (None, failed(forbidden()), None)
     );
 
-    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
+    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all().into()), out));
     rig.list(vec![row("a", 1)]);
     assert_eq!((rig.view("a"), rig.state()), (shown(1), SubscriptionState::Live));
 }

@@ -62,13 +62,13 @@ export class Groups {
   }
 
   async invite(group, role, options) {
-    const { email, expiresIn } = only(options, 'email expiresIn');
+    const { email, expiresIn, uses } = only(options, 'email expiresIn uses');
     const secret = randomHex();
     const { id } = await change(
       this.#transport,
       'POST',
       ['groups', group, 'invitations'],
-      { role, email, expires_in: expiresIn, secret },
+      { role, email, expires_in: expiresIn, uses, secret },
       options,
     );
     return { id, code: `${group}.${secret}` };
@@ -129,6 +129,10 @@ export class MemberGroups extends Groups {
 
   async accept(group, secret) {
     return change(this.#transport, 'POST', ['groups', group, 'members'], { secret });
+  }
+
+  async join(group) {
+    return change(this.#transport, 'POST', ['groups', group, 'members'], {});
   }
 
   async withdraw(group, invitation) {

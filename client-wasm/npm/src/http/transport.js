@@ -15,6 +15,7 @@
 //   number of nodes to `skip`;
 // - `mayWait`, if a healthy node can hold it in a queue, and `isUnmeasured`, if its time says
 //   nothing about a node;
+// - `keepalive`, if it may outlive its page;
 // - a `pool` of `poolSize` attempts in flight, if it does not count towards the usual ones.
 // *Routes* have `locate(request, call)`, which resolves to `{ count, choose(failed) }`, and learn
 // from `failed` and `served`. Servers override `attempt` and `deliver` (server/transport.js).
@@ -135,6 +136,7 @@ export class Transport {
       guard,
       prefixes,
       signal,
+      keepalive,
       attemptMs = 0,
       timeoutMs = Math.max(attemptMs, this.timeoutMs),
     } = {},
@@ -152,6 +154,7 @@ export class Transport {
       attemptMs,
       guard,
       prefixes,
+      keepalive,
     };
     const read = (body, headers) => ({ body, headers });
     return this.request(
@@ -280,12 +283,13 @@ export class Transport {
   // `isSent` as soon as the node may get it.
   async deliver(delivery, call) {
     const { request, node, headers, ms } = delivery;
-    const { method, body } = request;
+    const { method, body, keepalive } = request;
     const url = this.urlFor(node, request, request.mayWait ? call.leftMs : ms);
 
     call.signal?.throwIfAborted();
     delivery.isSent = ms > 0;
-    const { response, text } = await this.exchange(url, { method, headers, body }, call, ms);
+    const options = { method, headers, body, keepalive };
+    const { response, text } = await this.exchange(url, options, call, ms);
     return readResponse(url, response, text, this.readerOf(delivery));
   }
 

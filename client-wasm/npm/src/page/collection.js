@@ -15,8 +15,8 @@ import { COUNTER, FLAG, Handle, MAP, REGISTER, SET, checkKey } from './handles.j
 const FEED_ROWS = 200;
 const FEED_MS = 10;
 
-const checkUnlimited = ({ aggregates, limit }) =>
-  check(!aggregates[0] || !limit, 'limit', 'aggregates cover all matching rows; remove the limit');
+const checkUnlimited = ({ isCount, limit }) =>
+  check(!isCount || !limit, 'limit', 'aggregates cover all matching rows; remove the limit');
 const remoteRow =
   (access) =>
   ({ collection, context, ...row }) => ({
@@ -94,6 +94,7 @@ export class Source extends Observable {
     const checked = new Query(query, name);
     for (const { name } of checked.aggregates)
       check(false, name, 'aggregates return no rows; use `aggregate`');
+    check(!checked.isCount, 'count', 'a count returns no rows; use `count`');
     const { local, remote, digits } = this.#formOf(checked);
     if (await this.#mustAsk(checked, options))
       return find(ask, query, options?.signal, remote, digits);
@@ -131,7 +132,7 @@ export class Source extends Observable {
     rows.checkKept();
     let live = this.#lives.get(id)?.deref();
     if (!live) {
-      live = checked.aggregates[0]
+      live = checked.isCount
         ? liveTotals(name, rows, checked)
         : new Live(name, rows, checked, this.#formOf(checked).local);
       this.#lives.set(id, new WeakRef(live));

@@ -41,14 +41,16 @@ export class Documents extends Source {
     this.#schema = schema?.['~standard'];
   }
 
-  insert(document) {
+  insert(document, options) {
+    refuseOptions(options);
     const id = document?.id ?? randomHex();
     const write = this.#patch(id, document, 'document');
     this.#note(id);
     return Object.assign(write, { id });
   }
 
-  update(id, patch) {
+  update(id, patch, options) {
+    refuseOptions(options);
     return this.#patch(id, patch, '');
   }
 
@@ -174,6 +176,16 @@ export class Documents extends Source {
         });
     });
   }
+}
+
+// The client for servers takes options here, such as `expiresIn`. Ignoring that one would keep a
+// document that was meant to end. `map` and `forEach` pass an index, which is no mistake.
+function refuseOptions(options) {
+  if (isObject(options))
+    throw new ShoalError(
+      'bad_request',
+      'a write of a page takes no options; for an expiry, give the keyspace a `ttl`',
+    );
 }
 
 // Returns a query in which `id` names the key.

@@ -3,17 +3,21 @@
 // Source: docs/guides/browser.md. Types and their documentation: index.d.ts.
 
 import { ShoalError } from '../errors.js';
-import { only } from '../http/call.js';
+import { only, sleep } from '../http/call.js';
+import { transportOf } from '../http/transport.js';
 import { Variable } from '../observable.js';
 
 const REFRESH_MS = 60_000;
 const RETRY_MS = 3000;
 // Many refusals in this time cause one request.
 const SOON_MS = 50;
+// A node responds to a wait for changes within 25 seconds.
+const WAIT_MS = 35_000;
 
-// Returns `groups`, and `refresh`, to be called when the stored answers may be outdated. `client`
-// has `shoal`, `hasUser`, `requests` (a `MemberGroups`), `save(values)` and `announce()`, which
-// tells all tabs of a change.
+// Returns `groups`; `refresh`, to be called when the stored responses may be outdated; and
+// `follow`, which says whether this tab waits for changes on behalf of all. `client` has `shoal`,
+// `hasUser`, `requests` (a `MemberGroups`), `save(values)` and `announce()`, which tells all tabs
+// of a change.
 export function groupsOf({ shoal, hasUser, requests, save, announce }) {
   const mine = new Variable(shoal);
   // Numbers of the last list that was asked for, and of the one that shows.
@@ -21,6 +25,9 @@ export function groupsOf({ shoal, hasUser, requests, save, announce }) {
   let shown = 0;
   let isUsed;
   let timer;
+  // Set while this tab waits for changes, and where the next wait continues.
+  let following;
+  let cursor;
 
   const refresh = (ms = SOON_MS) => {
     clearTimeout(timer);
@@ -46,6 +53,31 @@ export function groupsOf({ shoal, hasUser, requests, save, announce }) {
       if (unavailable.length > 0) refresh(RETRY_MS);
     } catch (error) {
       if (error.retryable) refresh(RETRY_MS);
+    }
+  };
+
+  // Only the leading tab follows, because a browser has few connections to each node.
+  const follow = (isWanted) => {
+    if (!hasUser || isWanted === Boolean(following)) return;
+    following?.abort();
+    following = isWanted ? new AbortController() : undefined;
+    if (following) announceChanges(following.signal);
+  };
+
+  // Nodes may miss a change, so this is only a hint, and `load` still runs every minute.
+  const announceChanges = async (signal) => {
+    while (!signal.aborted) {
+      try {
+        const path = cursor ? `groups/changes?cursor=${cursor}` : 'groups/changes';
+        const { body } = await transportOf(shoal).send('GET', path, { signal, attemptMs: WAIT_MS });
+        cursor = body.cursor;
+        if (body.changed) announce();
+        // The policy has no groups. A new policy begins a new connection, and so a new wait.
+        else if (!cursor) return;
+      } catch (error) {
+        if (!error.retryable) cursor = undefined;
+        await sleep(error.retryable ? RETRY_MS : REFRESH_MS, signal);
+      }
     }
   };
 
@@ -80,8 +112,12 @@ export function groupsOf({ shoal, hasUser, requests, save, announce }) {
           : error;
       }),
     async invite(group, options) {
-      const { role, email, expires_in: expiresIn } = only(options, 'role email expires_in', '');
-      return change(requests.invite(group, role, { email, expiresIn }));
+      const {
+        role,
+        expires_in: expiresIn,
+        ...rest
+      } = only(options, 'role email uses expires_in', '');
+      return change(requests.invite(group, role, { ...rest, expiresIn }));
     },
     async accept(code) {
       const [, group, secret] = /^(\w+)\.(\w+)$/.exec(code) ?? [];
@@ -92,6 +128,7 @@ export function groupsOf({ shoal, hasUser, requests, save, announce }) {
         );
       return change(requests.accept(group, secret));
     },
+    join: (group) => change(requests.join(group)),
     show: (group) => requests.showGroup(group),
     setRole: (group, user, role) => change(requests.addMember(group, user, role)),
     remove: (group, user) => change(requests.removeMember(group, user)),
@@ -100,5 +137,5 @@ export function groupsOf({ shoal, hasUser, requests, save, announce }) {
     publish: (group, isPublic = true) => change(requests.publish(group, isPublic)),
     delete: (group) => change(requests.deleteGroup(group)),
   };
-  return { groups, mine, refresh };
+  return { groups, mine, refresh, follow };
 }

@@ -138,7 +138,8 @@ class Rows extends Observable {
   digits = new Map();
   // Whether the leading tab has reported the collection.
   isReported = false;
-  // The range that has arrived once, for any tab. In it, a key without a row does not exist.
+  // The range that has arrived once, for any tab. In it, a key without a row does not exist. Its
+  // third element is the number of last rows that have arrived.
   #listed;
   // Whether this tab keeps `range`. Then its writes show before that has arrived.
   isKept = false;
@@ -198,8 +199,16 @@ class Rows extends Observable {
     return this.has(only(key));
   }
 
-  keeps(range) {
+  // Returns whether this tab keeps a range, however many rows there are.
+  alwaysKeeps(range) {
     return this.isKept && covers(this.range, range);
+  }
+
+  // Returns whether this tab has a range, or waits for it.
+  keeps(range) {
+    if (!this.isKept || !this.range[2]) return this.alwaysKeeps(range);
+    // Until the last rows have arrived, any key can be one of them.
+    return !this.isComplete || this.has(range);
   }
 
   // Sets the range of this tab. Without one, it keeps nothing.
@@ -212,7 +221,9 @@ class Rows extends Observable {
 
   // Throws unless this tab gets the changes of a range.
   checkKept(range = this.range) {
-    if (!this.keeps(range))
+    // Keys enter and leave the last rows at any time, which must not make a component throw.
+    const isMoving = this.isKept && this.range[2];
+    if (!isMoving && !this.keeps(range))
       throw new ShoalError(
         'bad_request',
         `this tab does not keep these keys of ${this.path}; use \`keep\` or shoal-client/below`,

@@ -10,7 +10,7 @@ import { MemberGroups } from '../http/groups.js';
 import { fastTransportOf } from '../http/transport.js';
 import { pathOf } from '../http/urls.js';
 import { Observable, closed, nextTask, notifyNow } from '../observable.js';
-import { hull, keptRange } from '../query/range.js';
+import { covers, hull, keptRange } from '../query/range.js';
 import { Leader, TAB_PROTOCOL } from '../replica/leader.js';
 import { addresses, isSameCluster } from '../replica/link.js';
 import { pageWrites, readAgain } from '../replica/own-writes.js';
@@ -18,7 +18,7 @@ import { levelNumber, router } from '../replica/regions.js';
 import { recall, remember } from '../replica/store.js';
 import { Tabs } from '../replica/tabs.js';
 import { exactAt, memberAt, withDigits } from '../values/digits.js';
-import { stringify } from '../values/json.js';
+import { randomHex, stringify } from '../values/json.js';
 import { NOTHING, Reading } from '../values/views.js';
 import { Collection } from './collection.js';
 import { Documents } from './documents.js';
@@ -33,6 +33,8 @@ const RECORDS_AT_ONCE = 50;
 const LOGOUT_MS = 30_000;
 // How long `close` waits for the next acknowledgement. That is enough to turn to another node.
 const CLOSE_MS = 15_000;
+// How far the time in an id may run ahead of the clock. Nodes allow a minute.
+const ID_AHEAD_MS_MAX = 30_000;
 // The code of the error that keeps collections from loading, by `status.auth` or `status.state`.
 const OBSTACLES = {
   'needs-login': 'unauthenticated',
@@ -109,6 +111,8 @@ export class Shoal extends Observable {
   // Whether this tab has tried to give the leading one a token, since that last had one.
   #hasOffered;
   #closed = new AbortController();
+  // The time of the last id that `newId` has made.
+  #idTime = 0;
   // Number of the unsent files that only this tab's memory has. `files/queue.js` counts the stored
   // ones in `localStorage`.
   volatileFiles = 0;
@@ -277,6 +281,34 @@ export class Shoal extends Observable {
     return persisted;
   }
 
+  // Whether the account has an issuer, and so gets an id in `status.user`.
+  get hasUser() {
+    return Boolean(this.#options.hasUser);
+  }
+
+  // Returns the time of the cluster, by the last node that was connected.
+  now() {
+    return Math.round(Date.now() + this.#mirror.skew);
+  }
+
+  // Returns an id that fits `keys={time}*:{user}`.
+  newId() {
+    const { user } = this.#status;
+    if (this.hasUser && !user)
+      throw new ShoalError(
+        'not_available_offline',
+        'the id of the user is not known yet; await `synced()` at the first start of an account',
+      );
+
+    // The ids of one tab ascend, also within one millisecond. After the clock was set back by more
+    // than a moment, they follow it, or nodes would refuse them.
+    const now = this.now();
+    const isAhead = now <= this.#idTime && this.#idTime < now + ID_AHEAD_MS_MAX;
+    this.#idTime = isAhead ? this.#idTime + 1 : now;
+    const id = `${String(this.#idTime).padStart(13, '0')}-${randomHex().slice(24)}`;
+    return user ? `${id}:${user}` : id;
+  }
+
   documents(path, options) {
     return this.#source(Documents, path, options);
   }
@@ -292,7 +324,8 @@ export class Shoal extends Observable {
     const { rows, name } = access;
     if (keep !== false) {
       const range = keep == null ? rows.range : keptRange(keep);
-      if (name && !rows.keeps(range)) access.keep(hull(rows.isKept && rows.range, range));
+      const kept = rows.isKept && rows.range;
+      if (name && !covers(kept, range)) access.keep(hull(kept, range));
     }
     return sources.get(schema ?? Kind);
   }
@@ -609,6 +642,7 @@ export class Shoal extends Observable {
     if (Object.keys(now).every((name) => now[name] === before[name])) return;
     this.#status = now;
     this.changed();
+    this.#groups.follow(now.leads && now.state === 'online');
     if (now.state === before.state) return;
     this.#groups.refresh();
     if (now.state === 'online' && !now.leads) this.#save();

@@ -9,6 +9,7 @@ import { Derived, Observable, nextTask } from '../observable.js';
 import { bisect } from '../values/pages.js';
 import { rowOf } from '../values/views.js';
 import { PAGE_ROWS } from './query.js';
+import { only } from './range.js';
 import { Totals, operandsOfRow } from './totals.js';
 
 const SLICE_MS = 8;
@@ -54,8 +55,8 @@ export async function totalsOf(name, rows, query) {
   return totals;
 }
 
-// Follows the aggregates of a query. A change decodes one row, and adds up the operands of all
-// matches again.
+// Follows the count and the aggregates of a query. A change decodes one row, and adds up the
+// operands of all matches again.
 export function liveTotals(name, rows, query) {
   query.limit = Infinity;
   const live = new Live(name, rows, query, (_, reading) => operandsOfRow(query, reading));
@@ -88,12 +89,15 @@ export class Live extends Observable {
   #scan;
   #isOutdated = true;
   #value = [];
+  // The keys on which `#value` depends.
+  #range;
 
   constructor(name, rows, query, shape = rowOf, defaultLimit = Infinity) {
     super();
     this.#name = name;
     this.#rows = this.source = rows;
     this.#query = query;
+    this.#range = query.range;
     this.#shape = shape;
     this.#limit = query.limit ?? defaultLimit;
     this.#capacity = this.#limit + SPARE_ROWS;
@@ -139,11 +143,20 @@ export class Live extends Observable {
   getSnapshot = () => this.value;
 
   #isComplete() {
-    return this.#rows.has(this.#query.range) && !this.#scan;
+    return this.#rows.has(this.#range) && !this.#scan;
   }
 
   #isBeyond() {
-    return !this.#rows.has(this.#query.range) && !this.#rows.keeps(this.#query.range);
+    return !this.#rows.has(this.#range) && !this.#rows.alwaysKeeps(this.#range);
+  }
+
+  // Returns the keys that could change a result. In the order of keys, a full one ends at its last
+  // row.
+  #rangeOf(shown) {
+    const { range, isInKeyOrder, reverse } = this.#query;
+    if (!isInKeyOrder || shown.length < this.#limit) return range;
+    const [from, to] = only(shown.at(-1).key);
+    return reverse ? [from, range[1]] : [range[0], to];
   }
 
   #update(key) {
@@ -224,6 +237,7 @@ export class Live extends Observable {
     const cursor =
       shown.length > this.#limit ? (shown.pop(), this.#query.cursor(shown.at(-1))) : undefined;
     const before = this.#value;
+    this.#range = this.#rangeOf(shown);
     const complete = this.#isComplete();
     const beyondRange = this.#isBeyond();
     const rows = shown.map(({ row }) => row);

@@ -40,7 +40,7 @@ const SLICE_BYTES = 1 << 20;
 // Errors that another node may not have.
 const CUT_OFF = ['unavailable', 'not_serving', 'unknown', 'wrong_region'];
 // The version of the messages between tabs. Raise it when older tabs would not understand them.
-export const TAB_PROTOCOL = 9;
+export const TAB_PROTOCOL = 10;
 
 export class Leader {
   #engine;
@@ -540,8 +540,10 @@ export class Leader {
       this.#subscriptions.delete(id);
     }
 
-    const bounds = (range || ['', '']).map(bytesOf);
-    const actions = isParked ? [] : this.#engine.hold([keyspace, name], ...bounds);
+    const [from, to, last = 0] = range || ['', ''];
+    const actions = isParked
+      ? []
+      : this.#engine.hold([keyspace, name], bytesOf(from), bytesOf(to), last);
     // Keys with open writes may have entered or left the range.
     if (actions.some(([what]) => what === 'collection')) {
       this.#changeOf(keyspace, name).isWhole = true;
@@ -660,7 +662,7 @@ export class Leader {
       keyspace: place[0],
       name: place[1],
       isWhole,
-      listed: listed?.map(textOf),
+      listed: listed && [textOf(listed[0]), textOf(listed[1]), listed[2]],
       conflict,
       pages: [...pages],
       pending,

@@ -55,7 +55,7 @@ impl Browser {
     pub(super) fn holding(now: Now, keyspace: &KeyspaceInfo, collection: &Collection) -> Self {
         let mut browser = Self::new(now);
         browser.give(Input::Keyspace(keyspace.clone()));
-        browser.give(Input::Hold(collection.clone(), KeyRange::all()));
+        browser.give(Input::Hold(collection.clone(), KeyRange::all().into()));
         browser.settle_store();
         browser
     }
@@ -251,7 +251,11 @@ impl Watch {
             return None;
         }
         self.has_caught_up = true;
-        let cursor = Bytes::from(self.position.to_string());
-        Some(Input::CaughtUp { collection: collection.clone(), cursor, gone: Default::default() })
+        let range = KeyRange::all();
+        Some(Input::Listed(ListedRange {
+            collection: collection.clone(),
+            range,
+            gone: Default::default(),
+        }))
     }
 }

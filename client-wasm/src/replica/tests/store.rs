@@ -93,8 +93,8 @@ fn a_store_of_another_format_is_refused() {
     };
 
     assert_eq!(load(&[3]).unwrap_err(), StoreError::Older { found: 3 });
-    assert_eq!(load(&[9]).unwrap().pending_count(), 1);
-    assert_eq!(load(&[10]).unwrap_err(), StoreError::Newer { found: 10 });
+    assert_eq!(load(&[10]).unwrap().pending_count(), 1);
+    assert_eq!(load(&[11]).unwrap_err(), StoreError::Newer { found: 11 });
     assert!(matches!(load(&[0xc1]), Err(StoreError::Damaged { .. })));
 }
 

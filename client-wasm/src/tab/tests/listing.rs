@@ -1,10 +1,11 @@
 //! Tests of a collection that is listed again, or whose range changes.
 
-use shoal_protocol::client::Written;
+use shoal_protocol::client::{Scan, Written};
 use shoal_protocol::object::merge;
 use shoal_protocol::region::Area;
 
 use super::*;
+use crate::replica::Keep;
 
 impl Rig {
     /// Returns a connected tab with the records that the commits have left.
@@ -45,7 +46,28 @@ impl Rig {
 
     fn keep(&mut self, from: &'static str, to: &'static str) {
         let range = KeyRange { from: from.into(), to: to.into() };
-        self.act(|tab, out| tab.handle(now(), Input::Hold(collection(), range), out));
+        self.act(|tab, out| tab.handle(now(), Input::Hold(collection(), range.into()), out));
+    }
+
+    fn keep_last(&mut self, last_count: u32) {
+        let end = KeyRange::all().to;
+        let keep = Keep { range: KeyRange { from: end.clone(), to: end }, last_count };
+        self.act(|tab, out| tab.handle(now(), Input::Hold(collection(), keep), out));
+    }
+
+    /// Responds to the newest request with a page, and returns that request. Older requests get no
+    /// response.
+    fn page(&mut self, rows: Vec<Row>, end: Option<&'static str>) -> Scan {
+        self.in_flight.drain(..self.in_flight.len() - 1);
+        let page = Page { rows, cursor: end.map(page_cursor), complete: true, ..Page::default() };
+        let Data(DataRequest::Scan(scan)) = self.respond(ClientResponse::Page(page)) else {
+            panic!("no scan")
+        };
+        scan
+    }
+
+    fn held(&self) -> Vec<Bytes> {
+        self.tab.replica().held_keys(&collection(), &KeyRange::all()).into_iter().collect()
     }
 
     /// Responds to the read that ends a listing.
@@ -163,9 +185,72 @@ fn the_new_keys_of_a_wider_range_are_unknown_until_they_are_listed() {
         [shown(1), Some(View::Absent), None, None]
     );
 
-    rig.list(vec![row("c", 3)]);
+    // Only the added keys are listed, and their changes follow the old cursor.
+    let scan = rig.page(vec![row("c", 3)], None);
+    assert_eq!(
+        (scan.cursor, scan.to, scan.reverse),
+        (Some(page_cursor("c")), Some("e".into()), false)
+    );
     let views = ["a", "c", "d", "e"].map(|key| rig.view(key));
-    assert_eq!(views, [Some(View::Absent), shown(3), Some(View::Absent), None]);
+    assert_eq!(views, [shown(1), shown(3), Some(View::Absent), None]);
+    assert_eq!(rig.state(), SubscriptionState::Live);
+    assert!(
+        matches!(rig.changes(vec![], Some("next")), Data(DataRequest::Watch(watch)) if watch.cursor == Some("begin".into()))
+    );
+}
+
+#[test]
+fn the_last_rows_move_with_the_end_and_extend_backwards_also_after_a_reload() {
+    let mut rig = Rig::new();
+    rig.keep_last(2);
+    rig.changes(vec![], Some("begin"));
+    assert_eq!(rig.page(vec![row("f", 1), row("e", 1)], Some("e")).limit, 2);
+    assert_eq!((rig.state(), rig.view("d")), (SubscriptionState::Live, None));
+
+    rig.changes(vec![row("g", 1)], Some("added"));
+    assert_eq!(rig.held(), ["f", "g"]);
+    let removal = Row { object: deleted(&object(1)).encode(), ..row("g", 1) };
+    rig.changes(vec![removal], Some("deleted"));
+    let scan = rig.page(vec![row("e", 1)], Some("e"));
+    assert_eq!((scan.cursor, scan.limit), (Some(page_cursor("f")), 1));
+
+    // The connection ends after a short page.
+    rig.keep_last(5);
+    rig.page(vec![row("d", 1)], Some("d"));
+    assert_eq!(rig.tab.replica().arrived_count(&collection()), 2);
+    let mut next = rig.reloaded();
+    let scan = next.page(vec![row("c", 1)], None);
+    assert_eq!((scan.cursor, scan.limit), (Some(page_cursor("d")), 2));
+    assert_eq!(
+        (next.tab.replica().arrived_count(&collection()), next.view("a")),
+        (5, Some(View::Absent))
+    );
+}
+
+#[test]
+fn the_last_rows_are_listed_again_instead_of_a_long_backlog() {
+    let mut rig = Rig::new();
+    rig.keep_last(1);
+    rig.changes(vec![], Some("begin"));
+    rig.page(vec![row("b", 1)], Some("b"));
+
+    let full_response = |key| {
+        let rows = vec![row(key, 1)];
+        let cursor = Some("more".into());
+        ClientResponse::Changes(Changes { rows, cursor, horizon: Day::NONE, has_more: true })
+    };
+    // One large row fills a response, too. A live subscription just goes on.
+    rig.respond(full_response("c"));
+    rig.respond(full_response("d"));
+    assert_eq!((rig.held(), rig.state()), (vec![Bytes::from("d")], SubscriptionState::Live));
+
+    let mut rig = rig.reloaded();
+    rig.respond(full_response("e"));
+    rig.respond(full_response("f"));
+    assert_eq!(rig.view("e"), shown(1));
+    rig.changes(vec![], Some("again"));
+    rig.page(vec![row("z", 1)], Some("z"));
+    assert_eq!((rig.held(), rig.state()), (vec![Bytes::from("z")], SubscriptionState::Live));
 }
 
 #[test]
@@ -178,7 +263,7 @@ fn a_running_total_outlasts_the_range_of_its_key() {
 
     rig.in_flight.clear();
     rig.keep("a", "z");
-    rig.list(vec![]);
+    rig.page(vec![], None);
     rig.show(&merge(&first, &second));
     assert_eq!(rig.view("votes"), Some(View::Counter(6)));
 }

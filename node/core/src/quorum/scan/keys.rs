@@ -35,7 +35,11 @@ impl KeyFilter {
                 Test::Prefix(prefix) if prefix.as_bytes().starts_with(&scan.prefix) => {
                     scan.prefix = prefix.clone().into()
                 }
-                Test::Prefix(_) | Test::Ne(_) | Test::Exists(_) => {}
+                Test::Prefix(_)
+                | Test::Contains(_)
+                | Test::All(_)
+                | Test::Ne(_)
+                | Test::Exists(_) => {}
             }
         }
         Self { tests, named }

@@ -271,8 +271,11 @@ impl BrowserDevice {
     fn hold(&mut self, cx: &mut BrowserContext<'_>) {
         let keyspace = Input::Keyspace(self.keyspace.clone());
         let range = self.range.clone();
-        let holds =
-            self.held.clone().into_iter().map(|collection| Input::Hold(collection, range.clone()));
+        let holds = self
+            .held
+            .clone()
+            .into_iter()
+            .map(|collection| Input::Hold(collection, range.clone().into()));
         for input in [keyspace].into_iter().chain(holds) {
             self.act(cx, |tab, now, out| tab.handle(now, input, out));
         }
