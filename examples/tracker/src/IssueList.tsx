@@ -8,7 +8,7 @@ const PAGE = 50;
 
 export function IssueList({ project, current }: { project: Project; current?: string }) {
   const { issues } = project;
-  const [state, setState] = useState('all');
+  const [state, setState] = useState<'all' | (typeof STATES)[number]>('all');
   const [search, setSearch] = useState('');
   const [limit, setLimit] = useState(PAGE);
 

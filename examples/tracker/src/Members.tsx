@@ -4,7 +4,7 @@ import { useEffect, useState } from 'react';
 import type { Group } from 'shoal-client';
 import { useShoal } from 'shoal-client/react';
 import { db } from './db';
-import { ownerOf, type Project, ROLES } from './model';
+import { authorOf, ownerOf, type Project, ROLES } from './model';
 import { Person } from './Person';
 import { linkTo, Message, Select, Time } from './ui';
 
@@ -63,24 +63,24 @@ export function Members({ project }: { project: Project }) {
 }
 
 // Returns the keys of all documents, valid or not.
-function useKeys({ path }: { path: string }) {
+function useKeys({ path }: { path: string }, userOf = ownerOf) {
   const source = db.collection(path);
-  return useShoal(source.live()).map(({ key }) => ({ source, key }));
+  return useShoal(source.live()).map(({ key }) => ({ source, key, owner: userOf(key) }));
 }
 
 // Owned keys outlast a membership, and count toward the project's quota.
 function FormerMembers({ project, group }: { project: Project; group: Group }) {
   const entries = [
-    ...useKeys(project.comments),
+    ...useKeys(project.comments, authorOf),
     ...useKeys(project.votes),
     ...useKeys(project.people),
   ];
-  const users = new Set(entries.map(({ key }) => ownerOf(key)));
+  const users = new Set(entries.map(({ owner }) => owner));
   for (const { user } of group.members) users.delete(user);
 
   async function erase(user: string) {
     if (!confirm('Delete all comments and votes of this person?')) return;
-    for (const { source, key } of entries) if (ownerOf(key) === user) await source.delete(key);
+    for (const { source, key, owner } of entries) if (owner === user) await source.delete(key);
   }
 
   return (

@@ -14,14 +14,13 @@ export const ROLES = ['viewer', 'editor', 'admin'] as const;
  */
 export const ownerOf = (id: string) => id.split(':')[0];
 
+/** The id of a comment begins with its time, and ends with its author. Nodes have checked both. */
+export const timeOf = (id: string) => Number(id.slice(0, 13));
+export const authorOf = (id: string) => id.slice(-32);
+
 const Page = v.object({ id: v.string(), name: v.string(), text: v.string() });
 const Person = v.object({ id: v.string(), name: v.string() });
-const Comment = v.object({
-  id: v.string(),
-  issue: v.string(),
-  text: v.string(),
-  created: v.number(),
-});
+const Comment = v.object({ id: v.string(), issue: v.string(), text: v.string() });
 const FileId = v.pipe(v.string(), v.regex(/^[0-9a-f]{96}$/));
 const Attachment = v.object({ id: FileId, issue: v.string(), name: v.string(), type: v.string() });
 const Issue = v.object({
