@@ -48,8 +48,10 @@ test('the pages of a collection have all keys that a batch has written', async (
   const { data: responses } = await shoal.POST('/v1/batch', {
     body: ['a', 'b', 'c'].map((key) => ({ at: `app/tags/${key}`, set_add: key })),
   });
+  // The type also covers the response as lines of text, which needs an `Accept` header.
+  assert.ok(Array.isArray(responses));
   assert.deepEqual(
-    responses?.map((response) => response.status),
+    responses.map((response) => response.status),
     [200, 200, 200],
   );
 
