@@ -49,7 +49,7 @@ fn as_json(text: &str) -> Result<String, &'static str> {
         return Ok(text.to_owned());
     }
     let first_sign = text.find(SIGNS).ok_or(NO_OPERATOR)?;
-    // `*` is no sign by itself, because values can begin with it.
+    // The character `*` is no operator by itself, because a value can begin with that character.
     let before = &text[..first_sign];
     let path = before.strip_suffix('*').unwrap_or(before);
     let rest = &text[path.len()..];

@@ -90,8 +90,8 @@ impl Shares {
             || self.of(tenant).admits(pool_max, self.total, more)
     }
 
-    /// Returns what the subjects of other credentials hold beyond half of a pool. Anybody can sign
-    /// up as a user, so a pool that is held for long does not count this against the tenant.
+    /// Returns what the subjects of other credentials hold beyond half of a pool. An attacker can
+    /// create many users, so a pool that is held for long does not count this against the tenant.
     #[must_use]
     pub fn excess_of_other_users(&self, pool_max: usize, tenant: impl Into<Tenant>) -> usize {
         let own = self.subjects.get(&tenant.into().credential).copied().unwrap_or(0);

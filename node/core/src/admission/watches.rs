@@ -5,7 +5,7 @@
 //! refused at half the limit of those that continue. The first few watches of each tenant may use a
 //! reserve instead, so that no client locks the others out.
 //!
-//! Anybody can sign up as a user, and one watch of a subtree exceeds that reserve. So two more
+//! An attacker can create many users, and one watch of a subtree exceeds that reserve. So two more
 //! rules hold. One user gets only a part of the limit. And against any credential, the users of all
 //! others count for at most half of the limit, however many watches they have.
 //!
