@@ -684,7 +684,8 @@ class Blocking(unittest.TestCase):
         self.assertEqual([str(entry.value) for entry in self.shoal.scan(self.collection)], [digits])
 
     def test_each_item_of_a_batch_has_its_own_result(self) -> None:
-        self.shoal.put(self.key, 1)
+        # Any replica may check a type, so all need the first write.
+        self.shoal.put(self.key, 1, w=3)
         [refused] = self.shoal.apply_many([(self.key, Operation.counter_add(1))])
         results = [refused, *self.shoal.get_many([self.key, f"{self.key}2", "nowhere/a/b"])]
         shown = [
@@ -767,7 +768,8 @@ class Blocking(unittest.TestCase):
         self.assertEqual(self.shoal.get(self.key).value, 1)
 
     def test_errors_have_codes_and_a_refusal_uses_up_no_number(self) -> None:
-        self.shoal.apply(self.key, Operation.counter_add(1))
+        # Any replica may check a type, so all need the first write.
+        self.shoal.apply(self.key, Operation.counter_add(1), w=3)
         session = self.shoal._cluster.writer.session
         for code, call in [
             ("wrong_type", lambda: self.shoal.apply(self.key, Operation.flag(True))),

@@ -69,7 +69,8 @@ async fn values_of_every_type_are_the_same_through_another_node() {
 
     let map = ours.map("user").unwrap();
     let same_map = theirs.map("user").unwrap();
-    map.register("name").update(|_: Vec<String>| "Ada".into()).await.unwrap();
+    // Any replica may check a type, so all need the first write.
+    map.w(3).register("name").update(|_: Vec<String>| "Ada".into()).await.unwrap();
     map.map("stats").counter("visits").add(3).await.unwrap();
     same_map.map("stats").counter("visits").add(4).await.unwrap();
     assert_eq!(map.map("stats").counter("visits").read().await.unwrap(), 7);
@@ -164,7 +165,8 @@ async fn a_batch_returns_one_result_per_operation() {
     let users = app(&client).await.collection("users").unwrap();
     let hits = users.key("hits").unwrap();
     let name = users.key("name").unwrap();
-    name.register().add_sibling("Ada").await.unwrap();
+    // Any replica may check a type, so all need the first write.
+    name.register().w(3).add_sibling("Ada").await.unwrap();
 
     let mut batch = client.batch();
     batch.operate(&hits, Operation::CounterAdd { by: 1 });

@@ -223,7 +223,8 @@ fn a_killed_import_of_a_file_continues_and_counts_nothing_twice() {
 #[test]
 fn invalid_lines_are_reported_by_number_and_valid_ones_are_imported() {
     let dev = Dev::start();
-    dev.run(&["counter", "add", "app/c/taken"]).ok();
+    // Any replica may check a type, so all need the first write.
+    dev.run(&["counter", "add", "app/c/taken", "--w", "3"]).ok();
     let lines = [
         r#"{"collection":"c","key":"good","value":{"json":1}}"#,
         "no record",
