@@ -136,13 +136,14 @@ impl<'a> TrialWrite<'a> {
         let after = field_at(&self.after.body, path).unwrap_or(&absent);
 
         let is_met = if self.is_new_document() {
-            content.is_live() && after.is_live()
+            // Edits are not enough. Concurrent patches could each remove one of them, and each
+            // would see the others remain.
+            content.written().next().is_some() && after.written().next().is_some()
         } else {
             // It is not enough that some value remains. Of two concurrent values, two concurrent
             // patches could each remove one.
-            let removes_value =
-                before.register.iter().any(|(dot, _)| !after.register.contains(dot));
-            let adds_value = after.register.iter().any(|(dot, _)| !before.register.contains(dot));
+            let removes_value = before.written().any(|(dot, _)| !after.register.contains(dot));
+            let adds_value = after.written().any(|(dot, _)| !before.register.contains(dot));
             (adds_value || !removes_value) && (after.is_live() || !before.is_live())
         };
         let ends_early = !content.register.is_empty() && self.ends_before_document(after);

@@ -525,6 +525,30 @@ fn a_put_has_each_required_field_and_no_patch_removes_one() {
 }
 
 #[test]
+fn edits_and_expiry_marks_do_not_count_as_the_value_of_a_required_field() {
+    let restriction = listing(json!({ "a": { "type": "array", "required": true } }));
+    let absent = Object::default();
+    let complete = served(&absent, &put(r#"{"a":[]}"#));
+    let part = |operation| (vec!["a".to_owned()], operation);
+    let addition = |number| part(Operation::SetAdd { element: Element::Int(number) });
+    let mark = Value {
+        content_type: ContentType::new("\0").unwrap(),
+        bytes: Bytes::new(),
+        expires_at: Some(WallTime(NOW.0 + 1_000_000)),
+    };
+    let mark = part(Operation::AddSibling { value: mark });
+
+    // Two concurrent patches could each remove one of the elements, and no view shows a mark.
+    for parts in [vec![addition(1), addition(2)], vec![mark, part(Operation::SetClear)]] {
+        let operation = Operation::Patch(Patch::whole(parts).unwrap());
+        for before in [&absent, &complete] {
+            let verdict = judge(&restriction, before, &delta(USER, before, &operation));
+            assert_eq!(verdict, "Required", "{operation:?}");
+        }
+    }
+}
+
+#[test]
 fn a_required_value_cannot_expire_before_its_document() {
     let Restriction::Fields(fields) =
         listing(json!({ "a": { "type": "string", "required": true } }))
