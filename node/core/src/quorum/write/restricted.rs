@@ -114,7 +114,14 @@ impl Write {
         // No replica has some of the events that the write names. They can still arrive, from a
         // hint for example, and the write would then remove content that the trial has not seen.
         let lacks_events = read.is_err();
-        let delta = self.pin_to(&found, wall)?;
+        let only_inserts =
+            pending.restrictions.iter().all(|one| matches!(one, Restriction::Insert(_)));
+        let delta = match self.pin_to(&found, wall) {
+            Ok(delta) => delta,
+            // The error may describe the stored content, which this caller cannot read.
+            Err(_) if only_inserts && !found.is_vacant() => return Err(WriteRefusal::Exists.into()),
+            Err(error) => return Err(error),
+        };
         let trial = TrialWrite::new(&found, &delta, spec, wall);
         Restriction::check_any(&pending.restrictions, |restriction| {
             match restriction.check(&trial) {

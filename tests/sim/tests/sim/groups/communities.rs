@@ -2,7 +2,7 @@
 
 use shoal_protocol::client::Operate;
 use shoal_protocol::document::{merge_patch, whole_write};
-use shoal_protocol::object::{Conflict, Operation, View};
+use shoal_protocol::object::{Conflict, Operation, Patch, View};
 use shoal_protocol::time::WallTime;
 use shoal_protocol::watch::Watch;
 use shoal_sim::cluster::teams::addition;
@@ -234,6 +234,13 @@ fn any_user_adds_to_an_inbox_and_only_its_owner_reads_it() {
         ] {
             expect(teams, user, request, wanted)?;
         }
+
+        // The refusal of a patch inside an atomic value would show that the field has one.
+        let judged = message(teams, &inbox, 2, BOB);
+        let verdict = Operation::Put { value: Value::json(r#"{"Rejected":{}}"#) };
+        let verdict = Patch::new(vec![(vec!["verdict".into()], verdict)]).unwrap();
+        expect(teams, OPERATOR, operate(&judged, Operation::Patch(verdict)), "ok")?;
+        expect(teams, BOB, patch(&judged, r#"{"verdict":{"a":1}}"#), "forbidden")?;
 
         // In a consistent keyspace, the refusal of a second put would show the first one.
         let consistent = Place { keyspace: teams.stock, ..note };
