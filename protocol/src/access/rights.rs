@@ -213,7 +213,8 @@ impl Rights {
 
     /// Checks that the key of a write does not begin with a future time, if the caller's grants for
     /// it have `{time}`. A policy has no other grant for such a key, so the role does not matter.
-    /// A delete counts, too, because readers would have to pass its tombstone.
+    /// A delete of such a key counts, too, because readers would have to pass its tombstone. A
+    /// moderator's delete of another user's key is not limited.
     ///
     /// # Errors
     /// `KeyTime`.
