@@ -35,7 +35,7 @@ DELAY = "200ms"
 LEARNING_RUNS = 4
 #: The labels `operation` under which nodes count gets and puts, and queries.
 KEY_OPERATIONS = "get|write|operate|batch"
-QUERY_OPERATIONS = "scan"
+QUERY_OPERATIONS = "query"
 
 #: `summary` turns the figures of all rounds into one, which may be at most `limit`.
 Goal = collections.namedtuple("Goal", "title summary limit")
