@@ -38,7 +38,10 @@ pub static WORKLOADS: [Workload; 20] = [
     workload("subjects", Load { subjects_count: 1_000, ..load(&[(2_000, SmallRead)]) }),
     workload("batches", load(&[(16, Batch)])),
     workload("large-reads", load(&[(32, SetRead)])),
-    workload("merges", Load { nodes_count: 3, ..load(&[(24, SetRead), (3, SetAdd)]) }),
+    Workload {
+        period: MANY_LONG_STEPS,
+        ..workload("merges", Load { nodes_count: 3, ..load(&[(24, SetRead), (3, SetAdd)]) })
+    },
     workload("scans", load(&[(16, Scan)])),
     workload("queries", Load { nodes_count: 3, ..load(&[(24, Query)]) }),
     workload("medium-writes", load(&[(256, MediumWrite)])),
@@ -68,6 +71,9 @@ const LARGE_WRITES: Load = Load { nodes_count: 3, ..load(&[(128, LargeWrite)]) }
 const ABANDONED: Load = load(&[(64, RemoteRead), (32, Scan), (16, LargeWrite)]);
 /// A period that covers several flushes.
 const FLUSHES: Duration = Duration::from_secs(4);
+/// A period in which each task makes about twenty slow requests. With a few, the idle time depends
+/// on which node happens to get them.
+const MANY_LONG_STEPS: Duration = Duration::from_secs(6);
 
 const fn workload(name: &'static str, hostile: Load) -> Workload {
     Workload { name, hostile, honest: load(&[(256, Usual)]), period: Duration::from_millis(1_500) }
