@@ -234,6 +234,11 @@ class Release:
             json.loads(line)["key"] for line in self.shoal("export", "app", pod=pod).splitlines()
         }
 
+    def regions(self):
+        """Returns the region of each member of the layout."""
+        nodes = json.loads(self.shoal("cluster", "status", "--json"))["nodes"]
+        return [node["role"]["region"] for node in nodes if node["role"]]
+
     def owners(self):
         """Returns the zone of each member that is to hold partitions."""
         nodes = json.loads(self.shoal("cluster", "status", "--json"))["nodes"]

@@ -231,6 +231,8 @@ class Cluster(unittest.TestCase):
         release = self.install("region=eu")
         keys = self.fill()
         release.install_region("us")
+        # A pod is ready a few seconds before its node is in the layout.
+        until("the members of us", lambda: release.regions().count("us"), 3)
         release.shoal("region", "add", "us", "--wait")
         # The new nodes get their data from `eu`, and may not have found each other yet: the DNS
         # server remembers for 30 seconds that the name of a new pod did not exist.
