@@ -236,13 +236,9 @@ class Cluster(unittest.TestCase):
         release.shoal("region", "add", "us", "--wait")
         # The new nodes get their data from `eu`, and may not have found each other yet: the DNS
         # server remembers for 30 seconds that the name of a new pod did not exist.
-        for pod in release.pods():
-            address = pod["status"]["podIP"]
-            until(
-                f"the links of {address}",
-                lambda: release.request(address, "GET", "/readyz")[0],
-                200,
-            )
+        for number in range(3):
+            host = f"shoal-us-{number}.shoal-us-ring"
+            until(f"the links of {host}", lambda: release.request(host, "GET", "/readyz")[0], 200)
         release.kubectl("scale", "statefulset/shoal", "--replicas=0")
         until("the end of eu", lambda: len(release.pods()), 3)
         self.assertEqual(release.keys(pod="shoal-us-0"), keys)
