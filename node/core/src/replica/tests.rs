@@ -366,24 +366,40 @@ fn operations_that_wait_for_an_author_leave_places_to_other_principals() {
     assert!(bench.replica.parked.len() > 1_200);
 }
 
+/// Starts watches of a tenant until one is refused, and returns how many wait.
+fn take_all_watches(bench: &mut Bench, tenant: u64) -> u64 {
+    for count in 0..100_000 {
+        let request = WatchRequest::Changes {
+            place: place(0),
+            after: Some(Mark { store: Actor(9), lsn: Lsn(0) }),
+            wait_ms: 9_000,
+            watch_number: (tenant << 20) + count,
+        };
+        bench.request(tenant, ReplicaRequest::Watch(request));
+        if !bench.responses(tenant).is_empty() {
+            return count;
+        }
+    }
+    panic!("no watch was refused");
+}
+
 #[test]
 fn the_watches_of_one_principal_do_not_keep_out_those_of_another() {
     let mut bench = Bench::new();
-    let mut is_refused = |tenant, watch_number| {
-        let after = Some(Mark { store: Actor(9), lsn: Lsn(0) });
-        bench.request(
-            tenant,
-            ReplicaRequest::Watch(WatchRequest::Changes {
-                place: place(0),
-                after,
-                wait_ms: 9_000,
-                watch_number,
-            }),
-        );
-        !bench.responses(tenant).is_empty()
-    };
-    assert!((1..100_000).any(|watch_number| is_refused(HOG, watch_number)));
-    assert!(!is_refused(OTHER, 0));
+    take_all_watches(&mut bench, HOG);
+    assert!(take_all_watches(&mut bench, OTHER) > 0);
+}
+
+#[test]
+fn a_crowd_of_users_leaves_another_credential_half_of_the_watches() {
+    let alone_count = take_all_watches(&mut Bench::new(), OTHER);
+
+    let mut bench = Bench::new();
+    for subject in 1..100 {
+        take_all_watches(&mut bench, (subject << 32) + HOG);
+    }
+    let beside_count = take_all_watches(&mut bench, OTHER);
+    assert!(beside_count >= alone_count / 2, "{beside_count} of {alone_count}");
 }
 
 #[test]
