@@ -58,11 +58,13 @@ impl Filter {
 
     fn add_condition(&mut self, dice: &mut Dice) {
         let operator = dice.pick(&[
-            "eq", "eq", "eq", "lt", "le", "gt", "ge", "prefix", "in", "in", "ne", "exists",
+            "eq", "eq", "eq", "lt", "le", "gt", "ge", "prefix", "in", "in", "ne", "exists", "all",
+            "contains",
         ]);
         let operand = match operator {
-            "prefix" => json!("x".repeat(dice.pick(&[1, ORDERED_BYTES + 1]))),
+            "prefix" | "contains" => json!("x".repeat(dice.pick(&[1, ORDERED_BYTES + 1]))),
             "in" => (0..dice.pick(&[2, 3, 7])).map(|_| draw_scalar(dice)).collect(),
+            "all" => (0..dice.pick(&[1, 2, 2])).map(|_| draw_scalar(dice)).collect(),
             "exists" => json!(dice.percent(50)),
             _ => draw_scalar(dice),
         };
@@ -99,6 +101,9 @@ impl Filter {
         let holds = |path: &str, operator: &str, operand: &Value| match operator {
             "exists" => *operand == values(reading, path).next().is_some(),
             "ne" => !terms(reading, path).any(|(term, _)| compare(&term, "eq", operand)),
+            "all" => scalars(operand)
+                .iter()
+                .all(|required| terms(reading, path).any(|(term, _)| term == *required)),
             _ => self.first(reading, path).is_some(),
         };
         let mut paths = self.conditions.iter();
@@ -122,13 +127,15 @@ impl Filter {
             .filter(|(_, tests)| tests.contains_key("eq"))
             .map(|(path, _)| *path);
         let is_steady = |branch: &Self| {
-            let compares = |operator: &&str| !["ne", "exists"].contains(operator);
+            let compares = |operator: &&str| is_comparison(operator);
             let mut compared =
                 branch.conditions.iter().filter(|(_, tests)| tests.keys().any(compares));
             readings.iter().all(|reading| branch.term(reading).is_some())
                 && compared.all(|(path, _)| branch.has_same_write_at(readings, path))
+                && branch.has_same_writes_for_all(readings)
         };
         equalities.chain(self.order_path()).all(|path| self.has_same_write_at(readings, path))
+            && self.has_same_writes_for_all(readings)
             && (self.or.is_empty() || self.or.iter().any(is_steady))
     }
 
@@ -137,6 +144,24 @@ impl Filter {
             .iter()
             .map(|reading| self.first(reading, path).map_or(0, |(_, writes)| writes));
         writes.fold(Edits::MAX, |common, writes| common & writes) != 0
+    }
+
+    /// Returns whether all `readings` owe each value of an `all` to the same write. An index is
+    /// searched for any one of these values.
+    fn has_same_writes_for_all(&self, readings: &[&Reading]) -> bool {
+        for (path, tests) in &self.conditions {
+            for required in tests.get("all").into_iter().flat_map(scalars) {
+                let mut common = Edits::MAX;
+                for reading in readings {
+                    let equal = terms(reading, path).filter(|(term, _)| *term == required);
+                    common &= equal.fold(0, |any, (_, writes)| any | writes);
+                }
+                if common == 0 {
+                    return false;
+                }
+            }
+        }
+        true
     }
 
     fn order_path(&self) -> Option<&'static str> {
@@ -166,16 +191,22 @@ impl Filter {
     }
 }
 
+/// Returns whether one term can meet an operator. The others are about all terms of a field.
+fn is_comparison(operator: &str) -> bool {
+    !matches!(operator, "ne" | "exists" | "all")
+}
+
 fn compare(term: &Scalar, operator: &str, operand: &Value) -> bool {
     let mut alike =
         scalars(operand).into_iter().filter(|operand| discriminant(operand) == discriminant(term));
-    matches!(operator, "ne" | "exists")
+    !is_comparison(operator)
         || alike.any(|operand| match (operator, term, &operand) {
             ("lt", ..) => *term < operand,
             ("le", ..) => *term <= operand,
             ("gt", ..) => *term > operand,
             ("ge", ..) => *term >= operand,
             ("prefix", Scalar::Text(text), Scalar::Text(prefix)) => text.starts_with(prefix),
+            ("contains", Scalar::Text(text), Scalar::Text(part)) => text.contains(part),
             _ => *term == operand,
         })
 }
