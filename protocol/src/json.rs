@@ -5,7 +5,9 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::marker::PhantomData;
 
+use serde::Deserialize;
 use serde::de::{Deserializer as _, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Deserializer;
 use serde_json::value::RawValue;
@@ -58,10 +60,22 @@ pub(crate) fn well_formed(text: &str) -> Cow<'_, str> {
 }
 
 /// Returns the members of an object in the order of the text, with duplicates. Fails beyond
-/// `count_max` of them.
+/// `count_max` of them, and if a name has a lone surrogate, which a `String` cannot hold.
 pub(crate) fn members(text: &str, count_max: usize) -> serde_json::Result<Vec<(String, &str)>> {
+    read_members(text, count_max)
+}
+
+/// Returns all members of an object, with each name as the JSON string that the text has.
+pub(crate) fn raw_members(text: &str) -> serde_json::Result<Vec<(&RawValue, &str)>> {
+    read_members(text, usize::MAX)
+}
+
+fn read_members<'a, Name: Deserialize<'a>>(
+    text: &'a str,
+    count_max: usize,
+) -> serde_json::Result<Vec<(Name, &'a str)>> {
     let mut reader = Deserializer::from_str(text);
-    let members = reader.deserialize_map(MemberList { count_max })?;
+    let members = reader.deserialize_map(MemberList { count_max, name: PhantomData })?;
     reader.end().map(|()| members)
 }
 
@@ -112,12 +126,13 @@ pub(crate) fn object(
     text + "}"
 }
 
-struct MemberList {
+struct MemberList<Name> {
     count_max: usize,
+    name: PhantomData<Name>,
 }
 
-impl<'a> Visitor<'a> for MemberList {
-    type Value = Vec<(String, &'a str)>;
+impl<'a, Name: Deserialize<'a>> Visitor<'a> for MemberList<Name> {
+    type Value = Vec<(Name, &'a str)>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
@@ -125,7 +140,7 @@ impl<'a> Visitor<'a> for MemberList {
 
     fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut members = Vec::new();
-        while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
+        while let Some((name, value)) = map.next_entry::<Name, &RawValue>()? {
             if members.len() == self.count_max {
                 return Err(A::Error::custom(format_args!(
                     "an object has more than {} members",

@@ -5,9 +5,9 @@
 //! Invariant: each object or array on the paths of a patch is read once, however many parts it has.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use super::plain::members;
+use super::plain::StoredObject;
 use super::{apply_merge_patch, element_json};
 use crate::conditional::Unmet;
 use crate::error::RequestError;
@@ -98,23 +98,25 @@ impl InPlace {
         parts: &[PartRef<'_>],
         depth: usize,
     ) -> Result<Option<String>, Unmet> {
-        let mut fields = match stored {
-            Some(object) if object.starts_with('{') => {
-                members(object).map_err(|_| Unmet::NotJson)?
+        let mut object = match stored {
+            Some(text) if text.starts_with('{') => {
+                StoredObject::read(text).map_err(|_| Unmet::NotJson)?
             }
             // A removal creates no parents, and changes no type.
             _ if parts.iter().all(|(_, part)| !part.brings_content()) => {
                 return Ok(stored.map(str::to_owned));
             }
-            None | Some("null") => BTreeMap::new(),
+            None | Some("null") => StoredObject::default(),
             Some(_) if self.keeps_parents => return Err(Unmet::NotAnObject),
-            Some(_) if parts.iter().any(|(_, part)| part.value().is_some()) => BTreeMap::new(),
+            Some(_) if parts.iter().any(|(_, part)| part.value().is_some()) => {
+                StoredObject::default()
+            }
             Some(_) => return Err(Unmet::WrongType),
         };
 
         for parts in parts.chunk_by(|a, b| a.0[depth] == b.0[depth]) {
             let name = &parts[0].0[depth];
-            let mut field = fields.remove(name).map(Cow::into_owned);
+            let mut field = object.fields.remove(name).map(Cow::into_owned);
 
             // A field that is replaced has its removal first, and then the parts inside it.
             let own_count = parts.iter().take_while(|(path, _)| path.len() == depth + 1).count();
@@ -126,10 +128,10 @@ impl InPlace {
                 field = self.object(field.as_deref(), inner, depth + 1)?;
             }
             if let Some(field) = field {
-                fields.insert(name.clone(), field.into());
+                object.fields.insert(name.clone(), field.into());
             }
         }
-        Ok(Some(json::object(fields)))
+        Ok(Some(object.into_json()))
     }
 }
 

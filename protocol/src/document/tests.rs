@@ -103,6 +103,21 @@ fn the_examples_of_the_rfc_hold_for_plain_values() {
 }
 
 #[test]
+fn a_name_with_a_lone_surrogate_stays_and_stops_no_patch_of_a_plain_value() {
+    let target = r#"{"\ud83d":1,"tags":{"\ud83d":2,"\ud83e":3,"a":4}}"#;
+    let patch = r#"{"tags":{"a":null,"b":5}}"#;
+    let expected = r#"{"tags":{"b":5,"\ud83d":2,"\ud83e":3},"\ud83d":1}"#;
+    assert_eq!(apply_merge_patch(target.as_bytes(), patch).as_deref(), Ok(expected));
+
+    let parts = Patch::new(split(patch, Nulls::Remove, &[]).unwrap()).unwrap();
+    assert_eq!(apply_parts(target.as_bytes(), &parts, true).as_deref(), Ok(expected));
+    assert!(!replaces_parent(target, patch, r#"{"tags":{}}"#));
+
+    // A patch cannot name such a member.
+    assert!(apply_merge_patch(target.as_bytes(), r#"{"\ud83d":null}"#).is_err());
+}
+
+#[test]
 fn every_type_shows_as_plain_json_and_rivals_are_listed() {
     let register = |texts: &[&'static str]| View::Register {
         values: texts.iter().copied().map(Value::json).collect(),

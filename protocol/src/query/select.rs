@@ -49,19 +49,17 @@ fn project_object(json: &str, paths: &[&[String]]) -> Option<String> {
     if !json.starts_with('{') {
         return None;
     }
-    // A name with a lone surrogate cannot be read. Its replacement has the same length, so the
-    // offsets stay.
-    let formed = json::well_formed(json);
     let mut members = BTreeMap::new();
-    for (name, value) in json::members(&formed, usize::MAX).ok()? {
+    for (raw_name, value) in json::raw_members(json).ok()? {
+        // As in a condition, a lone surrogate in a name counts as U+FFFD.
+        let name: String = serde_json::from_str(&json::well_formed(raw_name.get())).ok()?;
         let below: Vec<&[String]> = paths
             .iter()
             .filter(|path| path.first() == Some(&name))
             .map(|path| &path[1..])
             .collect();
         if !below.is_empty() {
-            let start = value.as_ptr().addr() - formed.as_ptr().addr();
-            members.insert(name, project(json.get(start..start + value.len())?, &below));
+            members.insert(name, project(value, &below));
         }
     }
     Some(json::object(members.into_iter().filter_map(|(name, value)| Some((name, value?)))))
