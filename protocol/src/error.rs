@@ -65,7 +65,7 @@ pub enum RequestError {
         /// Name of the limit: `value`, `siblings`, `depth`, `json_depth`, `object`, `actors`,
         /// `ranges`, `collection`, `key`, `batch`, `scan`, `frame`, `keyspaces`, `credentials`,
         /// `credential_name`, `grants`, `ttl_max`, `consistent_value`, `watches`, `sum_digits`,
-        /// `min_max_bytes`, `areas`, `transaction_actions`, `transaction_bytes`.
+        /// `areas`, `transaction_actions`, `transaction_bytes`.
         limit: String,
         /// Value that the operation would lead to.
         actual: u64,

@@ -255,8 +255,7 @@ class Queries:
         `aggregate("docs/orders", sum="cents").sum["cents"]`.
 
         Each element of an array counts, and of concurrent values only the one that is shown. Raises
-        `limit` if a sum has over 400 digits on one side of the point, or if `min` or `max` meet a
-        text of over 4 KiB.
+        `limit` if a sum has over 400 digits on one side of the point.
         """
         return self._aggregate(
             address,

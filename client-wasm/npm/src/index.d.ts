@@ -742,8 +742,7 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
   count<W = {}>(query?: Query<V | S> & Exact<W, V | S>, options?: FindOptions): Promise<number>;
   /**
    * Returns sums, minima and maxima: `(await orders.aggregate({ sum: 'cents' })).sum.cents`. Fails
-   * like `count`, and with `limit` if a sum has over 400 digits on one side of the point, or if
-   * `min` or `max` meet a text of over 4 KiB.
+   * like `count`, and with `limit` if a sum has over 400 digits on one side of the point.
    */
   aggregate<
     Sum extends NumberPath<V | S> = never,

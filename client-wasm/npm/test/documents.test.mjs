@@ -243,12 +243,12 @@ test('selected fields and aggregates follow offline writes, and count the value 
     [{ where: { or: [{ id }] } }, 'where.or.0'],
   ])
     await assert.rejects(here.find(wrong), { problem: { place } });
-  await here.update('a', { title: 'x'.repeat(4097) });
-  assert.deepEqual(
-    [totals.value.error.code, totals.value.max, totals.value.count],
-    ['limit', {}, 2],
-  );
-  assert.match(totals.value.error.message, /^limit `min_max_bytes` exceeded/);
+
+  // No writer can break a maximum with a long text.
+  const title = 'x'.repeat(100_000);
+  await here.update('a', { title }).acked;
+  assert.deepEqual(totals.value.max, { title });
+  assert.deepEqual((await here.aggregate(query, { fromNodes: true })).max, { title });
 });
 
 test('the aggregates of several pages combine exactly', async () => {

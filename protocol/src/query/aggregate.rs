@@ -5,13 +5,14 @@
 //! Source: docs/reference/rules/queries.md#aggregates.
 //! Invariant: sums are exact, so their value does not depend on how rows are divided into pages.
 
+use std::cmp::Ordering;
 use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::field::TermSource;
-use super::{FieldPath, Number, OPERAND_BYTES_MAX, Query, Term};
+use super::{FieldPath, Number, Query, Term};
 use crate::error::RequestError;
 use crate::json;
 use crate::object::Conflict;
@@ -44,7 +45,7 @@ pub struct Subtotals(Vec<Total>);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Total {
     Value(Term),
-    /// The digits of a sum, or the bytes of another term, that have exceeded the limit.
+    /// The digits of a sum that has exceeded the limit.
     Overflow(usize),
 }
 
@@ -99,30 +100,10 @@ impl Subtotals {
     /// exponent.
     ///
     /// # Errors
-    /// `Limit`: `sum_digits` beyond `SUM_DIGITS_MAX`, or `min_max_bytes` for a term beyond
-    /// `OPERAND_BYTES_MAX`.
+    /// `Limit`: `sum_digits` beyond `SUM_DIGITS_MAX`.
     pub fn into_json(mut self, aggregates: &[Aggregate]) -> Result<Vec<String>, RequestError> {
         self.fill(aggregates);
-        let json = |(total, aggregate): (Total, &Aggregate)| match total {
-            Total::Value(Term::Number(number)) if number.width() <= SUM_DIGITS_MAX => {
-                Ok(number.to_plain())
-            }
-            Total::Value(term) => Ok(term.to_string()),
-            Total::Overflow(actual) => {
-                let (limit, max) = match aggregate.function {
-                    AggregateFunction::Sum => ("sum_digits", SUM_DIGITS_MAX),
-                    AggregateFunction::Min | AggregateFunction::Max => {
-                        ("min_max_bytes", OPERAND_BYTES_MAX)
-                    }
-                };
-                Err(RequestError::Limit {
-                    limit: limit.into(),
-                    actual: actual as u64,
-                    max: max as u64,
-                })
-            }
-        };
-        self.0.into_iter().zip(aggregates).map(json).collect()
+        self.0.into_iter().take(aggregates.len()).map(Total::into_json).collect()
     }
 
     /// Returns the bytes of all texts and numbers.
@@ -150,23 +131,49 @@ impl Total {
     }
 
     fn add(&mut self, function: AggregateFunction, term: Term) {
+        match function {
+            AggregateFunction::Sum => self.add_to_sum(term),
+            AggregateFunction::Min => self.replace_if(Ordering::Less, term),
+            AggregateFunction::Max => self.replace_if(Ordering::Greater, term),
+        }
+    }
+
+    fn add_to_sum(&mut self, term: Term) {
+        // Other types are skipped, and a sum that has overflowed stays so.
+        let (Self::Value(Term::Number(sum)), Term::Number(number)) = (&*self, term) else { return };
+
+        // Adding a number such as 1e9000 would write out all its digits. It overflows by itself.
+        let sum = if number.width() > SUM_DIGITS_MAX { number } else { sum.plus(&number) };
+        let width = sum.width();
+        *self = if width > SUM_DIGITS_MAX {
+            Self::Overflow(width)
+        } else {
+            Self::Value(Term::Number(sum))
+        };
+    }
+
+    /// Takes `term` if it has this order to the present value. `null` stands for no value.
+    ///
+    /// The length of a term has no limit here. With one, any writer of a text field could make its
+    /// minimum and maximum fail for all readers. A page counts these bytes as it counts rows.
+    fn replace_if(&mut self, order: Ordering, term: Term) {
         let Self::Value(value) = self else { return };
-        if function == AggregateFunction::Sum {
-            if let (Term::Number(sum), Term::Number(number)) = (&*value, term) {
-                let sum = if number.width() > SUM_DIGITS_MAX { number } else { sum.plus(&number) };
-                let width = sum.width();
-                *self = if width > SUM_DIGITS_MAX {
-                    Self::Overflow(width)
-                } else {
-                    Self::Value(Term::Number(sum))
-                };
-            }
-        } else if term.bytes_count() > OPERAND_BYTES_MAX {
-            *self = Self::Overflow(term.bytes_count());
-        } else if term != Term::Null
-            && (*value == Term::Null || (term < *value) == (function == AggregateFunction::Min))
-        {
+        if term != Term::Null && (*value == Term::Null || term.cmp(value) == order) {
             *value = term;
+        }
+    }
+
+    fn into_json(self) -> Result<String, RequestError> {
+        match self {
+            Self::Value(Term::Number(number)) if number.width() <= SUM_DIGITS_MAX => {
+                Ok(number.to_plain())
+            }
+            Self::Value(term) => Ok(term.to_string()),
+            Self::Overflow(digits_count) => Err(RequestError::Limit {
+                limit: "sum_digits".into(),
+                actual: digits_count as u64,
+                max: SUM_DIGITS_MAX as u64,
+            }),
         }
     }
 }

@@ -161,6 +161,20 @@ fn each_shared_case_gives_its_aggregates_with_pages_of_any_size() {
 }
 
 #[test]
+fn a_text_of_any_length_can_be_a_minimum_or_a_maximum() {
+    // The texts differ only in their last byte.
+    let least = format!(r#""{}a""#, "x".repeat(100_000));
+    let greatest = format!(r#""{}b""#, "x".repeat(100_000));
+    let documents = [&greatest, &least].map(|text| format!(r#"{{"a":{text}}}"#));
+    let query = QueryForm::parse(r#"{"min": "a", "max": "a"}"#).unwrap().query;
+
+    for page_rows in [1, 2] {
+        let values = aggregated(&query, &[&documents[0], &documents[1]], page_rows).unwrap();
+        assert!(values == [least.as_str(), greatest.as_str()], "pages of {page_rows}");
+    }
+}
+
+#[test]
 fn a_sum_counts_one_of_two_siblings() {
     let steps = [r#"{"a":1}"#, r#"{"a":2}"#].map(|json| {
         let operation = Operation::AddSibling { value: Value::json(json) };

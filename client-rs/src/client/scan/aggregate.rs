@@ -49,8 +49,7 @@ impl Scan {
     ///
     /// # Errors
     /// `bad_query`, also with a `limit`, because the rows are read in any order. `limit` if a sum
-    /// has more than 400 digits on one side of its point, or `Min` or `Max` meets a term of more
-    /// than 4 KiB. For others see [`Error`].
+    /// has more than 400 digits on one side of its point. For others see [`Error`].
     pub async fn aggregate(
         self,
         aggregates: &[(AggregateFunction, &str)],

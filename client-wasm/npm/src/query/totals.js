@@ -1,8 +1,8 @@
 // Computes `count`, `sum`, `min` and `max`, of rows of this tab or of the pages of nodes.
 //
 // Shape: a row or a page has a list of *operands* for each aggregate. That of a sum is a `bigint`
-// in units of 10^-400, and that of `min` or `max` is a term with its value. One beyond the limits
-// of nodes is `undefined`.
+// in units of 10^-400, and that of `min` or `max` is a term with its value. A number beyond the
+// limit of nodes for sums is `undefined`.
 // Source: `protocol/src/query/aggregate.rs`.
 // Invariant: a sum is rounded once, at the end.
 
@@ -12,7 +12,6 @@ import { decimalOf, exactValues, members, termOf } from '../values/terms.js';
 import { plain } from '../values/views.js';
 
 const DIGITS_MAX = 400;
-const TERM_BYTES_MAX = 4096;
 
 export function operandsOfRow({ aggregates }, { view }) {
   const shown = plain(view, [], [], exactValues);
@@ -27,9 +26,7 @@ export const operandsOfPage = ({ aggregates }, page) =>
 function operandsOf(name, values) {
   if (name === 'sum') return values.filter(isNumber).map(scaled);
   const terms = values.map((value) => [value !== null && termOf(value), value]);
-  return terms
-    .filter(([term]) => term)
-    .map((one) => (one[0].length > 1 + TERM_BYTES_MAX ? undefined : one));
+  return terms.filter(([term]) => term);
 }
 
 export class Totals {
@@ -51,7 +48,7 @@ export class Totals {
     return this;
   }
 
-  // An aggregate beyond the limits is missing, and `error` says so.
+  // A sum beyond the limit is missing, and `error` says so.
   get result() {
     const result = { count: this.#count, sum: {}, min: {}, max: {} };
     for (const [at, { name, text }] of this.#aggregates.entries()) {
@@ -59,10 +56,9 @@ export class Totals {
       const value =
         name === 'sum'
           ? unscaled(total)
-          : total && ((isNumber(total[1]) && unscaled(scaled(total[1]))) || total[1]);
-      const limit = name === 'sum' ? 'sum_digits' : 'min_max_bytes';
+          : (isNumber(total[1]) && unscaled(scaled(total[1]))) || total[1];
       if (value === undefined)
-        result.error ??= new ShoalError('limit', `limit \`${limit}\` exceeded by \`${text}\``);
+        result.error ??= new ShoalError('limit', `limit \`sum_digits\` exceeded by \`${text}\``);
       else result[name] = { ...result[name], [text]: parse(stringify(value)) };
     }
     return result;

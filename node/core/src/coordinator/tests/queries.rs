@@ -379,6 +379,23 @@ fn too_many_rows_to_sort_need_an_index_but_can_be_counted() {
 }
 
 #[test]
+fn long_texts_make_the_pages_of_a_maximum_shorter() {
+    // Two texts do not fit into a page, and the last one is larger than a page by itself.
+    let texts = ["a".repeat(40_000), "b".repeat(40_000), "c".repeat(100_000)];
+    let mut cluster = Cluster::small();
+    for (key, text) in texts.iter().enumerate() {
+        cluster.put("c", key, format!(r#"{{"text":"{text}"}}"#));
+    }
+
+    let mut pages = cluster.pages(find(r#"{"max":"text"}"#));
+    pages.retain(|page| page.count > 0);
+    assert_eq!(pages.len(), texts.len());
+    for (page, text) in pages.iter().zip(&texts) {
+        assert!(page.aggregates == [format!(r#""{text}""#)]);
+    }
+}
+
+#[test]
 fn all_plans_give_the_same_rows() {
     let clusters = &mut [
         &[][..],
