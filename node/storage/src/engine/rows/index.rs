@@ -125,10 +125,10 @@ impl RowTables<'_> {
             }
             for (section, spec) in wanted_sections(wanted, extent) {
                 // An index over no rows is complete at once. So a partition that arrives by
-                // transfer needs no build.
-                if !matches!(sections.headers.get(&section), Some(Some(_)))
-                    && !may_have_rows(&self.rows, extent)?
-                {
+                // transfer needs no build. But a section with garbage is left to the sweeps: below
+                // a header, the garbage would stay for ever.
+                let is_new = !sections.headers.contains_key(&section);
+                if is_new && !may_have_rows(&self.rows, extent)? {
                     let header = SectionHeader::new(spec, None);
                     self.put_header(section, &header)?;
                     sections.headers.insert(section, Some(header));

@@ -77,3 +77,24 @@ fn an_index_is_dropped_in_chunks_and_its_rest_is_never_used() {
     rig.sweep(20);
     assert_eq!(rig.named().unwrap(), "9012345678");
 }
+
+#[test]
+fn the_rest_of_a_dropped_index_is_cleared_although_its_partition_was_empty_in_between() {
+    let mut rig = IndexedStore::filled(1);
+    rig.store.set_indexes(&chosen(0));
+    rig.sweep(1);
+
+    // The partition leaves the node. Without their header, the remaining entries stay behind.
+    let mut world = rig.world;
+    world.lsn = world.reader().at.replay_from.0;
+    world.drop_rows(Extent { partition: partition(0), keyspace: None }, 0, 0);
+    assert_eq!(world.pairs(ROWS), []);
+    assert_ne!(world.pairs(INDEXES), []);
+
+    // The index is created again, and the partition comes back with one row.
+    let mut rig = IndexedStore { world, ..IndexedStore::new(1) };
+    rig.put("c/3", 3);
+    rig.flush();
+    rig.sweep(20);
+    assert_eq!(rig.named().unwrap(), "3");
+}
