@@ -34,7 +34,7 @@ struct LevelWriter<'a, 'txn> {
     tables: &'a mut RowTables<'txn>,
     fanout: Fanout,
     level: Level,
-    /// The positions of the ranges that were written or removed.
+    /// The positions of the ranges that were written or removed, on this level or a lower one.
     changed: BTreeSet<Bytes>,
 }
 
@@ -169,6 +169,9 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
             None,
             1,
         )?;
+        // A higher level can have a wrong bound here, at which no range of level 1 begins.
+        self.changed.insert(span.from.clone());
+
         let mut next = Some(span.from.clone());
         while let Some(position) = next {
             let range = self.find(&position)?;
@@ -282,7 +285,10 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         while first.span.to.is_some() && self.level.number < ROOT_LEVEL {
             self.level.number += 1;
             let mut done: Option<KeySpan> = None;
-            for position in std::mem::take(&mut self.changed) {
+            // The positions are kept for the higher levels, too. Mostly they lie in ranges that are
+            // computed anyway. But a bound that this level has lost by damage shows no change here,
+            // and would stay on the levels above.
+            for position in self.changed.clone() {
                 if done.as_ref().is_none_or(|done| !done.ends_after(&position)) {
                     done = Some(self.regroup(&position)?);
                 }

@@ -3,6 +3,7 @@
 use redb::StorageBackend;
 
 use super::*;
+use crate::engine::rows::ranges::Level;
 
 impl World {
     /// Flips a bit of the value at `key`, if there is one.
@@ -282,6 +283,51 @@ fn the_scrub_restores_each_damaged_or_missing_range_and_reports_no_lost_rows() {
         assert!(world.pairs(RANGES) == right, "{key:?}, {is_missing}");
         world.release();
     }
+}
+
+/// Returns a world in which the row 10 begins a range on all levels below the root.
+fn with_high_bound() -> World {
+    let mut world = World::new();
+    world.step(Step::Flush(vec![(10, 0)]));
+    world.step(Step::Flush(vec![(6, 0)]));
+    world
+}
+
+/// Returns the entry of the range that the row 10 begins on a level.
+fn high_bound(world: &World, number: u8) -> (Vec<u8>, Vec<u8>) {
+    let level = Level { partition: partition(0), number };
+    let key = level.key(row_key(10).position());
+    world.pairs(RANGES).into_iter().find(|(found, _)| *found == key).unwrap()
+}
+
+const DROP_HIGH_BOUND: Step = Step::Drop(0, Some(false), 0, 0);
+
+#[test]
+fn a_bound_leaves_all_levels_with_its_row_although_it_is_damaged_on_one() {
+    let mut sound = with_high_bound();
+    sound.step(DROP_HIGH_BOUND);
+
+    for number in 2..ROOT_LEVEL {
+        let mut world = with_high_bound();
+        let (key, _) = high_bound(&world, number);
+        world.spoil(RANGES, &key, 0);
+        world.step(DROP_HIGH_BOUND);
+        assert!(world.pairs(RANGES) == sound.pairs(RANGES), "level {number}");
+    }
+}
+
+#[test]
+fn the_scrub_removes_a_bound_that_the_level_below_does_not_have() {
+    let mut world = with_high_bound();
+    let (key, value) = high_bound(&world, 2);
+    world.step(DROP_HIGH_BOUND);
+    world.step(Step::Flush(vec![(0, 0)]));
+    let right = world.pairs(RANGES);
+
+    world.put(RANGES, &key, &value);
+    assert_eq!(world.verified().ranges_wrong.first(), Some(&partition(0)));
+    world.repair_ranges();
+    assert!(world.pairs(RANGES) == right);
 }
 
 #[test]
