@@ -56,7 +56,9 @@ impl World {
     /// Compares the result of `sweep` with the model.
     pub(super) fn check_swept(&self, by: u64, row_stats: &RowStats) {
         assert!(row_stats.next_expiry.is_none_or(|at| at > WallTime(by)));
-        if !self.damaged.is_empty() {
+        // Sweeps leave a partition with damaged counts to the scrub, and so its recount waits, too.
+        let waits_for_scrub = !self.spoiled.is_empty() && self.is_recounting();
+        if !self.damaged.is_empty() || waits_for_scrub {
             return;
         }
         let mut expected: BTreeMap<KeyspaceId, [u64; 3]> = BTreeMap::new();
