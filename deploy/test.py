@@ -106,8 +106,15 @@ class Files(unittest.TestCase):
         panel = next(
             one for one in dashboard_panels() if one["title"] == "Queries and transactions"
         )
-        lines = prometheus.query(expression_of(panel["targets"][0]))
-        self.assertEqual({line["metric"]["operation"] for line in lines}, {"query", "transaction"})
+        wanted = {"query", "transaction"}
+        for _ in range(ROUNDS_COUNT_MAX):
+            lines = prometheus.query(expression_of(panel["targets"][0]))
+            operations = {line["metric"]["operation"] for line in lines}
+            if operations >= wanted:
+                break
+            # A scrape can have come between the first query and the first transaction.
+            send_each_kind_of_request(shoal)
+        self.assertEqual(operations, wanted)
 
     def test_a_proxy_serves_requests_events_and_websockets_over_tls(self):
         with tempfile.TemporaryDirectory() as place, cluster.Cluster(place) as shoal:
