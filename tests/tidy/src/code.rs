@@ -1,4 +1,4 @@
-//! Splits Rust code into tokens (words and punctuation), comments, and literals.
+//! Splits Rust code into tokens (words and punctuation) and comments, and leaves out literals.
 //!
 //! Shape: `proc_macro2` reads the code, and its trees become flat lists. That is enough to find a
 //! path (`crate::ring::Ring`), a definition or a macro call. Comments are the text between two
@@ -14,8 +14,6 @@ pub(super) struct Code<'a> {
     pub(super) tokens: Vec<Token<'a>>,
     /// One piece for each line of a comment.
     pub(super) comments: Vec<Token<'a>>,
-    /// Strings and characters with their delimiters, and numbers.
-    pub(super) literals: Vec<Token<'a>>,
 }
 
 /// A piece of a file, and the line on which it begins.
@@ -39,8 +37,9 @@ impl<'a> Code<'a> {
             code.add_comments(&text[end..range.start], line);
             end = range.end;
             line = span.end().line;
-            let list = if is_literal { &mut code.literals } else { &mut code.tokens };
-            list.push(Token { text: &text[range], line: span.start().line });
+            if !is_literal {
+                code.tokens.push(Token { text: &text[range], line: span.start().line });
+            }
         }
         code.add_comments(&text[end..], line);
         Some(code)

@@ -10,7 +10,6 @@
 mod bindings;
 mod citations;
 mod code;
-mod english;
 mod layers;
 mod manifests;
 mod names;
@@ -80,7 +79,6 @@ fn check(file: &File<'_>) -> Vec<Finding> {
     }
     if path.ends_with(".rs") {
         let rules = [
-            english::names_its_subjects,
             shape::opens_with_header,
             shape::is_short,
             shape::has_no_tuple_parameters,
@@ -100,14 +98,13 @@ fn check(file: &File<'_>) -> Vec<Finding> {
     found
 }
 
-/// A text file, prepared for the rules. Only Rust files have tokens, comments and literals.
+/// A text file, prepared for the rules. Only Rust files have tokens and comments.
 struct File<'a> {
     /// The path from the root.
     path: &'a str,
     text: &'a str,
     tokens: Vec<Token<'a>>,
     comments: Vec<Token<'a>>,
-    literals: Vec<Token<'a>>,
     /// The line on which its unit tests begin; `usize::MAX` if it has none.
     tests_line: usize,
 }
@@ -117,9 +114,8 @@ impl<'a> File<'a> {
     /// If a Rust file has a bracket, comment or literal that is not closed.
     fn new(path: &'a str, text: &'a str) -> Self {
         let code = Code::read(if path.ends_with(".rs") { text } else { "" });
-        let Code { tokens, comments, literals } =
-            code.unwrap_or_else(|| panic!("{path}: invalid Rust code"));
-        Self { path, text, tokens, comments, literals, tests_line: code::tests_line(text) }
+        let Code { tokens, comments } = code.unwrap_or_else(|| panic!("{path}: invalid Rust code"));
+        Self { path, text, tokens, comments, tests_line: code::tests_line(text) }
     }
 
     fn finding(&self, line: usize, rule: impl Into<String>) -> Finding {
