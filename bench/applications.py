@@ -17,7 +17,7 @@ import tempfile
 import threading
 import time
 
-from servers import ROOT, fail, warm_up_arguments
+from servers import ROOT, fail
 
 SCRIPTS = ROOT / "bench/application"
 #: Where `scripts/setup drivers` installs the Python drivers of the other systems.
@@ -157,7 +157,7 @@ class ShoalBench:
 
     def measure(self, mix, callers, seconds):
         """Warms up, and returns the results of a phase."""
-        warm_up = warm_up_arguments(self.target.checkout.program, mix, WARM_UP_SECONDS)
+        warm_up = ["--warm-up", WARM_UP_SECONDS]
         return self.results_of(self.begin(*warm_up, *self.phase(mix, callers, seconds)))
 
     def measure_during(self, action, mix, callers, seconds):

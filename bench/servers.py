@@ -1,7 +1,6 @@
 """Runs real `shoal server` processes on loopback, for the benchmarks in this directory."""
 
 import contextlib
-import functools
 import json
 import os
 import pathlib
@@ -87,29 +86,6 @@ def free_ports(count):
     return ports
 
 
-@functools.cache
-def connect_info(binary):
-    """Returns the command that prints the URL of one node without connecting. Builds that lack
-    `--offline` never connect.
-    """
-    command = [binary, "connect-info"]
-    usage = subprocess.run([*command, "--help"], stdout=subprocess.PIPE, check=True).stdout
-    return [*command, "--offline"] if b"--offline" in usage else command
-
-
-@functools.cache
-def bench_usage(binary):
-    return subprocess.check_output([binary, "bench", "--help"], text=True)
-
-
-def warm_up_arguments(binary, first_mix, seconds):
-    """Returns the arguments with which `shoal bench` warms up. They must precede its mixes."""
-    if "--warm-up" in bench_usage(binary):
-        return ["--warm-up", seconds]
-    # An earlier program runs its first mix twice instead. The later result of a mix counts.
-    return ["--mix", first_mix]
-
-
 class Servers:
     """A cluster of `count` nodes in a directory. The first nodes are the seeds."""
 
@@ -170,7 +146,7 @@ class Servers:
         self.processes[index] = None
 
     def url(self, index):
-        command = [*connect_info(self.binary), "--config", f"node{index}.toml"]
+        command = [self.binary, "connect-info", "--offline", "--config", f"node{index}.toml"]
         return (
             subprocess.run(command, cwd=self.directory, stdout=subprocess.PIPE, check=True)
             .stdout.decode()

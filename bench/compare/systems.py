@@ -12,7 +12,7 @@ import urllib.request
 
 import servers
 from peers import START_SECONDS, PostgresServers, find, stop, wait_until
-from servers import ROOT, bench_usage, fail, free_ports, warm_up_arguments
+from servers import ROOT, fail, free_ports
 
 #: The number of keys between which all clients make transfers.
 CONTENDED_KEYS = 10
@@ -361,15 +361,8 @@ class Shoal(Peer):
     def run_once(self, clients, options, number, mix, keys):
         if options.http:
             return super().run_once(clients, options, number, mix, keys)
-        # An earlier program may lack a workload.
-        usage = bench_usage(self.program)
-        if not (mix := [op for op in mix if f"- {op}:" in usage]):
-            return {}
         arguments = ["bench", "--clients", clients, "--rounds", 1, "--seconds", options.seconds]
-        # If an earlier program ran a conditional mix twice, the second phase would lack the
-        # versions of the keys. That program has connected while it wrote them.
-        if "--warm-up" in usage or not options.consistent:
-            arguments += warm_up_arguments(self.program, mix[0], WARM_UP_SECONDS)
+        arguments += ["--warm-up", WARM_UP_SECONDS]
         arguments += [
             "--keys",
             keys,

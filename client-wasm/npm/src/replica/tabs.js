@@ -314,7 +314,7 @@ export class Tabs {
   #enterTerm(term) {
     if (term <= this.#term) return;
     this.#term = term;
-    if (this.#pings.max < PINGS_MAX) this.#pings.max = Math.min(2 * this.#pings.max, PINGS_MAX);
+    this.#pings.max = Math.min(2 * this.#pings.max, PINGS_MAX);
     this.#competeAgain();
     // The leading tab of this term may have announced itself already.
     this.#notify({ type: 'led' });
@@ -323,10 +323,7 @@ export class Tabs {
   // Handles a message from another tab.
   #onMessage(message) {
     const { type, term } = message;
-    // A tab with an older version of this package knows no terms, and the store cannot refuse its
-    // commits. So it is never deposed.
-    if (term === undefined) this.#pings.max = Infinity;
-    else this.#enterTerm(term);
+    this.#enterTerm(term);
     this.#checkSequence(message);
     if (type === 'ping') return this.#hasLock && this.#post({ type: 'pong' });
     if (['join', 'inbox', 'write', 'hold', 'discard', 'request'].includes(type))
