@@ -21,9 +21,10 @@
 //! Input::PeerResponse -> with W acknowledgements: Effect::RespondToClient
 //! ```
 //!
-//! The submodules have what that way does not need: the hellos of new connections (`admission`),
-//! the orders of the program (`controls`), the graceful stop (`shutdown`), expired tokens
-//! (`token_checks`), the connections for gossip (`gossip_links`), and `telemetry`.
+//! The submodules have what that way does not need: the hellos of new connections
+//! (`authentication`), the orders of the program (`controls`), the graceful stop (`shutdown`),
+//! expired tokens (`token_checks`), the connections for gossip (`gossip_links`), and
+//! `telemetry`.
 //!
 //! Invariants:
 //! - Only this loop chooses among the node's inputs (`select!`), so their order is decided in one
@@ -34,7 +35,7 @@
 //! - During a graceful stop, every request that the node has begun gets its response (within
 //!   `DRAIN_WITHIN`), and every connection gets a goodbye.
 
-mod admission;
+mod authentication;
 mod connections;
 mod controls;
 mod gossip_links;
