@@ -7,6 +7,7 @@
 //! Invariant: nothing here is secret; the text of a token is known only to its owner.
 
 mod keys;
+pub mod policy;
 mod restriction;
 mod rights;
 

@@ -7,8 +7,10 @@
 //! Invariant: JSON stays text, so numbers keep their digits.
 
 mod in_place;
+pub mod index;
 mod parts;
 mod plain;
+pub mod query;
 mod writing;
 
 use std::collections::BTreeMap;

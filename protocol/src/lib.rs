@@ -1,9 +1,22 @@
 //! Types that all parts of Shoal share: identities, time, addresses, causal contexts, objects, the
-//! messages between clients and nodes, and their encoding. Begin with `object.rs`.
+//! messages between clients and nodes, and their encoding. Begin with `crdt/object.rs`.
 //!
 //! This crate uses no other crate of Shoal, does no I/O, reads no clock and draws no random
 //! numbers. So nodes, native clients, the simulator and browsers all merge with the same code.
 //! Invariant: builds for `wasm32-unknown-unknown`.
+//!
+//! # Layers
+//!
+//! Each folder is a layer, and imports only itself and the layers before it in this list. Tidy
+//! checks that. The root exports the modules of all layers, so no path needs to name a layer.
+//!
+//! 1. [`base`]: identities, time, addresses, errors and encodings.
+//! 2. [`crdt`]: causal contexts, and objects with their merge.
+//! 3. [`placement`]: layouts, regions, and the settings of keyspaces.
+//! 4. [`document`]: objects as JSON, queries and indexes.
+//! 5. [`consistent`]: conditional writes, transactions and groups.
+//! 6. [`access`]: rights, credentials and the policy.
+//! 7. [`messages`]: the requests and responses of clients and nodes.
 //!
 //! # Terms that many modules use
 //!
@@ -21,37 +34,22 @@
 #![warn(missing_docs)]
 
 pub mod access;
-pub mod address;
-pub mod arena;
-pub mod backup;
-pub mod causality;
-pub mod client;
-pub mod cluster;
-pub mod codec;
-pub mod conditional;
-pub mod diagnostics;
-pub mod distance;
+pub mod base;
+pub mod consistent;
+pub mod crdt;
 pub mod document;
-pub mod error;
-pub mod feature;
-pub mod frame;
-pub mod group;
-pub mod healing;
-pub mod id;
-pub mod index;
-pub mod json;
-pub mod layout;
-pub mod member;
-mod msgpack;
-pub mod object;
-pub mod peer;
-pub mod policy;
-pub mod query;
-pub mod quota;
-pub mod region;
-pub mod repair;
-pub mod sorted;
-pub mod time;
-pub mod trace;
-pub mod transaction;
-pub mod watch;
+pub mod messages;
+pub mod placement;
+
+pub use self::access::policy;
+use self::base::msgpack;
+pub use self::base::{
+    address, arena, codec, distance, error, feature, frame, id, json, member, sorted, time, trace,
+};
+pub use self::consistent::{conditional, group, transaction};
+pub use self::crdt::{causality, object};
+pub use self::document::{index, query};
+pub use self::messages::{
+    backup, client, cluster, diagnostics, healing, peer, quota, repair, watch,
+};
+pub use self::placement::{layout, region};

@@ -1,0 +1,16 @@
+//! The lowest layer: identities, time, addresses, errors, encodings and containers.
+
+pub mod address;
+pub mod arena;
+pub mod codec;
+pub mod distance;
+pub mod error;
+pub mod feature;
+pub mod frame;
+pub mod id;
+pub mod json;
+pub mod member;
+pub(crate) mod msgpack;
+pub mod sorted;
+pub mod time;
+pub mod trace;

@@ -1,0 +1,6 @@
+//! The layer of consistent keyspaces: conditional writes, and the transactions and groups that are
+//! made of them.
+
+pub mod conditional;
+pub mod group;
+pub mod transaction;

@@ -1,0 +1,5 @@
+//! The layer that says where data is stored: layouts, regions, the settings of keyspaces, and the
+//! stores that acknowledge writes.
+
+pub mod layout;
+pub mod region;
