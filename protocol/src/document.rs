@@ -15,16 +15,13 @@ mod writing;
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-
 pub use in_place::{ValuePatch, apply_parts};
 pub use parts::{NOT_AN_OBJECT, Nulls, merge_patch, split, split_field, whole_write};
 pub use plain::{apply_merge_patch, replaces_parent};
 
 use crate::error::RequestError;
 use crate::json;
-use crate::object::{ContentType, DEPTH_MAX, Element, Value, View};
+use crate::object::{ContentType, DEPTH_MAX, Value, View, element_json};
 use crate::query::FieldPath;
 
 /// The content of a key as plain JSON.
@@ -98,22 +95,10 @@ fn value_json(value: &Value) -> String {
     let text = str::from_utf8(&value.bytes).ok().filter(|_| is_json);
     text.and_then(|text| json::compact(text).ok()).unwrap_or_else(|| {
         json::object([
-            base64(&value.bytes),
+            json::base64(&value.bytes),
             ("content_type", json::quoted(value.content_type.name())),
         ])
     })
-}
-
-pub(crate) fn element_json(element: &Element) -> String {
-    match element {
-        Element::Text(text) => json::quoted(text),
-        Element::Int(number) => number.to_string(),
-        Element::Bytes(bytes) => json::object([base64(bytes)]),
-    }
-}
-
-fn base64(bytes: &[u8]) -> (&'static str, String) {
-    ("base64", json::quoted(&STANDARD.encode(bytes)))
 }
 
 fn invalid(error: serde_json::Error) -> RequestError {

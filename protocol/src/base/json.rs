@@ -7,6 +7,8 @@ use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde::de::{Deserializer as _, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Deserializer;
@@ -168,6 +170,11 @@ impl<'a> Visitor<'a> for EachElement<'a, '_> {
         }
         Ok(())
     }
+}
+
+/// Returns the member with which a JSON object holds bytes.
+pub(crate) fn base64(bytes: &[u8]) -> (&'static str, String) {
+    ("base64", quoted(&STANDARD.encode(bytes)))
 }
 
 #[cfg(test)]

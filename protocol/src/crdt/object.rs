@@ -116,6 +116,7 @@ pub(crate) use codec::skim::Skimmed;
 pub use counter::Totals;
 pub use digest::{Digest, DigestKey};
 pub use element::Element;
+pub(crate) use element::element_json;
 pub use expiry::Expiring;
 pub(crate) use fields::FieldContent;
 pub use footprint::Footprint;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::causality::Dot;
 use crate::id::Actor;
-use crate::object::{Conflict, Mint, Object, Operation, Patch, bind};
+use crate::object::{Conflict, Element, Mint, Object, Operation, Patch, bind};
 use crate::query::QueryForm;
 use crate::time::{Hlc, WallTime};
 

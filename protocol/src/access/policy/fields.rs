@@ -12,8 +12,8 @@ use serde_json::{Number, Value as Json};
 
 use super::UserId;
 use crate::access::WriteRefusal;
-use crate::document::element_json;
 use crate::json;
+use crate::object::element_json;
 use crate::object::{MARKER_FIELD, Operation, Patch, Path};
 use crate::query::{CHOICES_MAX, FieldPath, Term, is_summable};
 use crate::time::{CLOCK_AHEAD_MS_MAX, WallTime};

@@ -11,11 +11,11 @@
 use std::collections::BinaryHeap;
 
 use crate::causality::Dot;
-use crate::document::element_json;
 use crate::json;
 use crate::object::body::Body;
 use crate::object::counter::{Cell, Counter};
 use crate::object::dot_map::DotSet;
+use crate::object::element_json;
 use crate::object::register::{Entry, winner};
 use crate::object::{Conflict, Element, Object, Value};
 use crate::time::{Hlc, WallTime};

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::json;
 use crate::object::keyed::Key;
 
 /// One element of a set. Elements of different kinds are different, and ordered by kind first.
@@ -39,6 +40,14 @@ impl Element {
 impl Key for Element {
     fn weight(&self) -> usize {
         ELEMENT_WEIGHT + self.bytes_count()
+    }
+}
+
+pub(crate) fn element_json(element: &Element) -> String {
+    match element {
+        Element::Text(text) => json::quoted(text),
+        Element::Int(number) => number.to_string(),
+        Element::Bytes(bytes) => json::object([json::base64(bytes)]),
     }
 }
 

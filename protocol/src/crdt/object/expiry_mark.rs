@@ -9,9 +9,9 @@
 use bytes::Bytes;
 
 use crate::causality::{Context, Dot};
-use crate::document::element_json;
 use crate::json;
 use crate::object::body::Body;
+use crate::object::element_json;
 use crate::object::register::Entry;
 use crate::object::{ContentType, Element, Object, Operation, Value};
 use crate::time::{Hlc, WallTime};

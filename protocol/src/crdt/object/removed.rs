@@ -4,10 +4,10 @@
 //! Why: merges need these parts, but no read shows them, so quotas do not charge them.
 //! Source: docs/design/quotas.md#removed-parts. Units: bytes of the canonical encoding.
 
-use crate::document::element_json;
 use crate::json;
 use crate::object::Object;
 use crate::object::body::Body;
+use crate::object::element_json;
 use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
 
