@@ -24,6 +24,7 @@ pub(crate) use self::restriction::is_default_expiry;
 pub use self::restriction::{Permission, Restriction, WriteRefusal};
 pub use self::rights::{Action, CallerInfo, GroupStanding, Rights, Verdict};
 use crate::address::{COLLECTION_BYTES_MAX, KeyspaceName, decode_part, encode_part};
+pub use crate::address::{SEPARATORS, is_separator, is_within};
 use crate::error::RequestError;
 use crate::id::{CredentialId, Tenant};
 use crate::policy::{ANONYMOUS_TENANT, ISSUER_TENANT_PREFIX};
@@ -212,26 +213,10 @@ impl Grant {
     }
 }
 
-/// Returns whether `part` is the same collection as `whole`, or below it.
-#[must_use]
-pub fn is_within(whole: &[u8], part: &[u8]) -> bool {
-    part.strip_prefix(whole).is_some_and(|rest| rest.first().is_none_or(|byte| is_separator(*byte)))
-}
-
 /// Splits the text of a grant into what precedes an option, and the value of that option.
 pub(crate) fn split_option<'a>(text: &'a str, mark: &str) -> (&'a str, Option<&'a str>) {
     text.split_once(mark).map_or((text, None), |(rest, value)| (rest, Some(value)))
 }
-
-/// Returns whether a byte is one of `SEPARATORS`.
-#[must_use]
-pub const fn is_separator(byte: u8) -> bool {
-    byte == SEPARATORS[0] || byte == SEPARATORS[1]
-}
-
-/// The bytes that follow the name of a collection in the names of those below it, in ascending
-/// order.
-pub const SEPARATORS: [u8; 2] = *b"/:";
 
 impl FromStr for Grant {
     type Err = GrantError;

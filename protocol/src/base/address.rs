@@ -285,6 +285,22 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'@')
     .remove(b'+');
 
+/// Returns whether `part` is the same collection as `whole`, or below it.
+#[must_use]
+pub fn is_within(whole: &[u8], part: &[u8]) -> bool {
+    part.strip_prefix(whole).is_some_and(|rest| rest.first().is_none_or(|byte| is_separator(*byte)))
+}
+
+/// Returns whether a byte is one of `SEPARATORS`.
+#[must_use]
+pub const fn is_separator(byte: u8) -> bool {
+    byte == SEPARATORS[0] || byte == SEPARATORS[1]
+}
+
+/// The bytes that follow the name of a collection in the names of those below it, in ascending
+/// order.
+pub const SEPARATORS: [u8; 2] = *b"/:";
+
 #[cfg(test)]
 mod tests {
     use super::*;
