@@ -435,10 +435,10 @@ mod tests {
 
     #[test]
     fn every_code_is_in_the_table_and_in_the_docs_with_its_exit_code() {
-        let mut in_code = codes_in(include_str!("../../protocol/src/error.rs"));
+        let mut in_code = codes_in(include_str!("../../protocol/src/base/error.rs"));
         assert!(in_code.len() > 20, "the codes of the protocol were not found");
-        in_code.extend(codes_in(include_str!("../../protocol/src/conditional.rs")));
-        in_code.extend(codes_in(include_str!("../../protocol/src/group.rs")));
+        in_code.extend(codes_in(include_str!("../../protocol/src/base/error/unmet.rs")));
+        in_code.extend(codes_in(include_str!("../../protocol/src/base/error/group.rs")));
         in_code.extend(codes_in(include_str!("error.rs")));
         let in_table: BTreeSet<&str> = EXIT_CODES.iter().map(|(code, _)| *code).collect();
         assert_eq!(in_table, in_code);

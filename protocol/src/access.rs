@@ -25,6 +25,7 @@ pub use self::restriction::{Permission, Restriction, WriteRefusal};
 pub use self::rights::{Action, CallerInfo, GroupStanding, Rights, Verdict};
 use crate::address::{COLLECTION_BYTES_MAX, KeyspaceName, decode_part, encode_part};
 pub use crate::address::{SEPARATORS, is_separator, is_within};
+pub(crate) use crate::error::KEYS_MARK;
 use crate::error::RequestError;
 use crate::id::{CredentialId, Tenant};
 use crate::policy::{ANONYMOUS_TENANT, ISSUER_TENANT_PREFIX};
@@ -460,8 +461,6 @@ pub fn token_hash(token: &str) -> [u8; 32] {
 /// The tenants that have no credential, with their names in metrics.
 pub const BUILT_IN_TENANTS: [(Tenant, &str); 2] =
     [(Tenant::OPERATOR, "(operator)"), (Tenant::BACKGROUND, "(background)")];
-/// Precedes the pattern of keys in the text of a grant.
-pub(crate) const KEYS_MARK: &str = " keys=";
 /// Precedes the name of a field set.
 const FIELDS_MARK: &str = " fields=";
 /// Precedes the name of a rule for files.

@@ -3,6 +3,7 @@
 pub mod address;
 pub mod arena;
 pub mod codec;
+pub(crate) mod data_type;
 pub mod distance;
 pub mod error;
 pub mod feature;
@@ -14,3 +15,4 @@ pub(crate) mod msgpack;
 pub mod sorted;
 pub mod time;
 pub mod trace;
+pub(crate) mod version;

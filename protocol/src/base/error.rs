@@ -4,19 +4,21 @@
 //! cannot serve now, the outcome is unknown. Each variant says what is true now and what the caller
 //! can do.
 
+pub(crate) mod group;
 mod resource;
+pub(crate) mod unmet;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::group::GroupRefusal;
 pub use self::resource::{Quota, Resource};
-use crate::access::KEYS_MARK;
 use crate::address::KeyspaceName;
+use crate::base::data_type::{Path, TypeTag};
+use crate::base::version::IdempotencyKey;
 use crate::codec::{self, CodecError};
-use crate::conditional::IdempotencyKey;
 use crate::id::{CredentialId, KeyspaceId};
-use crate::object::{BindError, CROWDED_GAPS_MAX, JSON_DEPTH_MAX, Path, TypeTag, ValidationError};
 use crate::time::Hlc;
 
 /// Why a request failed.
@@ -293,7 +295,7 @@ pub enum RequestError {
     },
     /// A request about a group was refused. The group has not changed.
     #[error("{0}")]
-    Group(crate::group::GroupRefusal),
+    Group(GroupRefusal),
     /// The replicas that were read lack the session's previous write to this key. This attempt
     /// changed nothing.
     #[error(
@@ -340,45 +342,6 @@ pub fn decode_response<T: DeserializeOwned>(
     }
 }
 
-/// Converts the refusal of an operation to the client's error.
-impl From<ValidationError> for RequestError {
-    fn from(error: ValidationError) -> Self {
-        let limit = |limit: &str, actual: usize, max: usize| Self::Limit {
-            limit: limit.into(),
-            actual: actual as u64,
-            max: max as u64,
-        };
-        match error {
-            ValidationError::WrongType { live, wanted, field } => {
-                Self::WrongType { found: live, wanted, field }
-            }
-            ValidationError::JsonTooDeep { depth } => limit("json_depth", depth, JSON_DEPTH_MAX),
-            ValidationError::ValueTooLarge { bytes, bytes_max } => limit("value", bytes, bytes_max),
-            ValidationError::TooManySiblings { count, count_max } => {
-                limit("siblings", count, count_max)
-            }
-            ValidationError::TooDeep { depth, depth_max } => limit("depth", depth, depth_max),
-            ValidationError::ObjectTooLarge { bytes, bytes_max } => {
-                limit("object", bytes, bytes_max)
-            }
-            ValidationError::TooManySessions { count, count_max } => {
-                limit("actors", count, count_max)
-            }
-            ValidationError::PathTooLong { bytes, bytes_max } => limit("path", bytes, bytes_max),
-            ValidationError::TooManyRemovals { bytes, bytes_max } => {
-                limit("removals", bytes, bytes_max)
-            }
-            ValidationError::TooManyGaps { count, count_max } => limit("ranges", count, count_max),
-        }
-    }
-}
-
-impl From<BindError> for RequestError {
-    fn from(error: BindError) -> Self {
-        Self::BadRequest { reason: error.to_string() }
-    }
-}
-
 impl RequestError {
     /// Returns `unauthenticated` for a caller that has presented no token.
     #[must_use]
@@ -409,14 +372,6 @@ impl RequestError {
     pub fn is_watch_limit(&self) -> bool {
         matches!(self, Self::Limit { limit, .. } if limit == "watches")
             || matches!(self, Self::QuotaExceeded { quota: Quota::Watches, .. })
-    }
-
-    /// Returns whether a write was refused because its key has many gaps of other sessions. A write
-    /// without a session leaves no such gap, so a client that can fall back is told `Crowded`
-    /// instead.
-    #[must_use]
-    pub fn is_crowding_by_gaps(&self) -> bool {
-        matches!(self, Self::Limit { limit, max, .. } if limit == "ranges" && *max == CROWDED_GAPS_MAX as u64)
     }
 
     /// Returns the stable code for programs. docs/reference/errors.md lists all codes.
@@ -563,6 +518,9 @@ fn explain_grant(grant: &str) -> String {
         None => format!("the grant {grant} is needed"),
     }
 }
+
+/// Precedes the pattern of keys in the text of a grant.
+pub(crate) const KEYS_MARK: &str = " keys=";
 
 #[cfg(test)]
 mod tests {

@@ -62,8 +62,8 @@
 //!
 //! # Adding a data type
 //!
-//! Add a variant of `TypeTag` (`value.rs`), its operations (`operation.rs`, `bind.rs`), and a store
-//! in `Body` (`body.rs`). The compiler and the tests then name the other places, except
+//! Add a variant of `TypeTag` (`base/data_type.rs`), its operations (`operation.rs`, `bind.rs`),
+//! and a store in `Body` (`body.rs`). The compiler and the tests then name the other places, except
 //! docs/formats/object.md. A type with dots for its entries can use `DotMap`; one that is merged by
 //! a maximum resembles `counter.rs`.
 
@@ -97,6 +97,7 @@ mod offline;
 mod operation;
 mod patch;
 mod projection;
+mod refusal;
 mod register;
 mod removed;
 mod reset;

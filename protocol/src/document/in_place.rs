@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 use super::plain::StoredObject;
 use super::{apply_merge_patch, element_json};
-use crate::conditional::Unmet;
 use crate::error::RequestError;
+use crate::error::unmet::Unmet;
 use crate::object::{ContentType, Operation, Patch, PatchError, Path, Value};
 use crate::query::Term;
 use crate::{codec, json};

@@ -3,11 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::base::data_type::Path;
 use crate::object::{Conflict, Element, Object, Patch, TypeTag, Value};
 use crate::time::WallTime;
-
-/// Map fields that lead from the top level to a nested place; empty for the top level.
-pub type Path = Vec<String>;
 
 /// One operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

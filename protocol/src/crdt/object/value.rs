@@ -5,49 +5,8 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use crate::base::data_type::TypeTag;
 use crate::time::WallTime;
-
-/// The data types of Shoal. `object.rs` says what to change to add one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum TypeTag {
-    /// One value, or several siblings after concurrent writes.
-    Register,
-    /// On or off.
-    Flag,
-    /// Elements.
-    Set,
-    /// A number with additions and subtractions.
-    Counter,
-    /// Fields of any type.
-    Map,
-}
-
-impl TypeTag {
-    /// All types in the order of their numbers in the encoding.
-    pub const ALL: [Self; 5] = [Self::Register, Self::Flag, Self::Set, Self::Counter, Self::Map];
-
-    pub(crate) const fn number(self) -> u8 {
-        match self {
-            Self::Register => 1,
-            Self::Flag => 2,
-            Self::Set => 3,
-            Self::Counter => 4,
-            Self::Map => 5,
-        }
-    }
-}
-
-impl fmt::Display for TypeTag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Register => "register",
-            Self::Flag => "flag",
-            Self::Set => "set",
-            Self::Counter => "counter",
-            Self::Map => "map",
-        })
-    }
-}
 
 /// A register's value. Values have an order only so that equal sets of values are equal lists.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
