@@ -15,4 +15,5 @@ pub(crate) mod msgpack;
 pub mod sorted;
 pub mod time;
 pub mod trace;
+pub(crate) mod user_id;
 pub(crate) mod version;

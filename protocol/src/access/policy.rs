@@ -30,12 +30,14 @@ pub use self::check::{AccessCheck, ExplainedVerdict};
 pub(crate) use self::fields::{FieldEntry, FieldRule, check_compact, check_summable, measure};
 pub use self::fields::{FieldSet, WriteOrigin};
 pub use self::file::{AnonymousLimits, Issuer, PolicyFile};
-pub use self::identity::{Claims, GroupId, InvalidId, User, UserId};
+pub use self::identity::{Claims, User};
 pub use self::profile::Profile;
 pub(crate) use self::template::{Bindings, Template};
 pub use self::uploads::FileRule;
 use crate::access::{Grant, GroupStanding, TenantLimits};
 use crate::address::KeyspaceName;
+pub use crate::base::user_id::{GroupId, InvalidId, UserId};
+pub use crate::group::ADMIN_ROLE;
 
 /// A valid policy. The default one admits no caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -215,8 +217,6 @@ pub fn issuer_tenant(issuer: &str) -> String {
 
 /// The consistent keyspace that holds the groups, and the profiles of users.
 pub const ACCESS_KEYSPACE: &str = "access";
-/// The role that administers a group. Every kind has it.
-pub const ADMIN_ROLE: &str = "admin";
 /// The role that all users and anonymous callers have in a published group.
 pub const PUBLIC_ROLE: &str = "public";
 /// The name of all anonymous callers among the credentials of tenants and metrics.

@@ -15,12 +15,12 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 pub use self::row::{AccessRow, Group, GroupMember, Invitation, RowChange, UserGroups};
+use crate::base::user_id::{GroupId, UserId};
 use crate::conditional::IdempotencyKey;
 use crate::error::RequestError;
 pub use crate::error::group::{
     GROUPS_COUNT_MAX, GroupRefusal, INVITATIONS_COUNT_MAX, MEMBERS_COUNT_MAX,
 };
-use crate::policy::{GroupId, UserId};
 
 /// A request about groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -255,3 +255,5 @@ fn hash(context: &str, material: &[u8]) -> [u8; 16] {
 pub const EMAIL_BYTES_MAX: usize = 128;
 /// Longest lifetime of an invitation, in seconds.
 pub const INVITATION_S_MAX: u32 = 7 * 86_400;
+/// The role that administers a group. Every kind has it.
+pub const ADMIN_ROLE: &str = "admin";

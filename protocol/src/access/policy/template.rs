@@ -8,13 +8,13 @@
 
 use bytes::Bytes;
 
-use super::identity::split_id;
 use super::keys::KeysTemplate;
 use super::{ACCESS_KEYSPACE, GroupId, UserId};
 use crate::access::{
     Action, ContentLimit, Grant, KEYS_MARK, KeyPattern, Right, is_within, split_option,
 };
 use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KeyspaceName};
+use crate::base::user_id::split_id;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Template {

@@ -11,10 +11,10 @@ use bytes::BytesMut;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{GroupChange, InvitationId, Membership};
+use super::{ADMIN_ROLE, GroupChange, InvitationId, Membership};
+use crate::base::user_id::{GroupId, UserId};
 use crate::codec;
 use crate::object::{ContentType, Value};
-use crate::policy::{ADMIN_ROLE, GroupId, UserId};
 use crate::time::WallTime;
 
 /// A value of the keyspace `access`.
