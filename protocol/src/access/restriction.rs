@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::client::KeyspaceSpec;
 use crate::conditional::{Change, Condition};
 use crate::document::ValuePatch;
 use crate::error::RequestError;
 use crate::object::{Path, TrialWrite};
+use crate::placement::keyspace::KeyspaceSpec;
 use crate::policy::{FieldSet, FileRule, WriteOrigin, check_compact};
 use crate::query::{FIELD_PATH_BYTES_MAX, FieldPath, SUMMAND_DIGITS_MAX};
 use crate::time::{CLOCK_AHEAD_MS_MAX, WallTime};

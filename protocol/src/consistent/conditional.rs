@@ -22,7 +22,7 @@ use crate::document::ValuePatch;
 use crate::error::RequestError;
 pub use crate::error::unmet::Unmet;
 use crate::object::{JSON_DEPTH_MAX, Value};
-use crate::peer::Applied;
+use crate::placement::acks::Applied;
 use crate::query::Query;
 use crate::time::WallTime;
 

@@ -10,7 +10,6 @@
 //! every place that makes one.
 
 mod fallback;
-mod keyspace;
 mod lifetimes;
 mod load;
 mod request;
@@ -31,12 +30,12 @@ use crate::healing::{Explanation, GcReport, RateOverride, RepairProgress, Repair
 use crate::id::{Actor, ClusterId, KeyspaceId, LayoutId, NodeId, ViewId};
 use crate::member::{Liveness, MemberCondition, Presence};
 use crate::object::Operation;
+pub use crate::placement::keyspace::{KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use crate::region::{Area, Level};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::Changes;
 
 pub use fallback::Fallback;
-pub use keyspace::{KeyspaceKind, KeyspaceSpec};
 pub use lifetimes::row_end;
 pub use load::{LoadPage, LoadRow};
 pub use request::{
@@ -364,30 +363,6 @@ pub struct Row {
     pub object: Bytes,
     /// The object's sealed context; `None` if values were not requested, or only some fields.
     pub context: Option<EncodedContext>,
-}
-
-/// Placement of a keyspace's keys. Fixed at creation.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum KeyspaceLayout {
-    /// The keys of a collection are stored together, in order. Needed for scans, watches and
-    /// browser sync.
-    #[default]
-    Collection,
-    /// Each key is placed on its own, as in a plain key-value store.
-    Key,
-}
-
-/// Which nodes' acknowledgements count for a write.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum QuorumMode {
-    /// Only primaries. Reads from r > n - w replicas include the write.
-    #[default]
-    Strict,
-    /// Also fallbacks, if a primary does not respond in time; the response has their number. Reads
-    /// may miss such a write until the fallbacks have handed it over.
-    Sloppy,
 }
 
 /// Changes of a keyspace's settings; `None` leaves a setting unchanged.

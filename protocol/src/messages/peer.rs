@@ -6,7 +6,6 @@
 //! Invariant: a response never shows or confirms anything that is not synced at the responding
 //! replica (docs/design/storage.md#the-visible-object).
 
-mod acks;
 mod refusal;
 mod scan;
 mod stream;
@@ -32,6 +31,7 @@ use crate::id::{
 use crate::index::{IndexId, IndexPage, IndexProgress, PeerLookup};
 use crate::member::Member;
 use crate::object::{Digest, Footprint, Operation};
+pub use crate::placement::acks::{Applied, RelayedAck, StoreGeneration};
 use crate::quota::{SubtreeBytes, UsageRequest};
 use crate::region::{RegionLink, RegionSync};
 use crate::repair::{RepairRequest, RepairResponse};
@@ -39,7 +39,6 @@ use crate::time::{Day, Hlc, WallTime};
 use crate::transaction::StepResult;
 use crate::watch::{WatchRequest, WatchResponse};
 
-pub use acks::{Applied, RelayedAck, StoreGeneration};
 pub use refusal::Refusal;
 pub use scan::{ListRequest, PeerScan};
 pub use stream::LinkStream;

@@ -10,9 +10,9 @@ use serde::Serialize;
 use super::{GroupId, PUBLIC_ROLE};
 use crate::access::{Action, ContentLimit, Grant, GroupStanding, Right, Rights, Verdict};
 use crate::address::{KeyspaceName, decode_part};
-use crate::client::{KeyspaceLayout, KeyspaceSpec};
 use crate::error::RequestError;
 use crate::group::Group;
+use crate::placement::keyspace::{KeyspaceLayout, KeyspaceSpec};
 
 /// A caller's rights, and a keyspace, a collection or a key.
 #[derive(Debug)]
@@ -198,9 +198,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::client::KeyspaceKind;
     use crate::group::GroupMember;
     use crate::object::Conflict;
+    use crate::placement::keyspace::KeyspaceKind;
     use crate::policy::{Policy, Profile};
 
     fn policy() -> Arc<Policy> {

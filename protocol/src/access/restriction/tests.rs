@@ -4,7 +4,6 @@ use serde_json::{Value as Json, json};
 
 use super::*;
 use crate::causality::Dot;
-use crate::client::{KeyspaceKind, KeyspaceLayout};
 use crate::conditional::{ConditionalWrite, IdempotencyKey, Stamp};
 use crate::document::{Nulls, merge_patch, split, whole_write};
 use crate::id::Actor;
@@ -12,6 +11,7 @@ use crate::object::{
     Conflict, ContentType, Element, MARKER_FIELD, Mint, Numbered, Object, Operation, Patch, Value,
     bind, merge,
 };
+use crate::placement::keyspace::{KeyspaceKind, KeyspaceLayout};
 use crate::policy::{Policy, PolicyError, UserId};
 use crate::time::Hlc;
 

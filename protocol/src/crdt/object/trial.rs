@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 
 use crate::access::{WriteRefusal, is_default_expiry};
 use crate::causality::Context;
-use crate::client::KeyspaceSpec;
 use crate::json;
 use crate::object::body::Body;
 use crate::object::element_json;
@@ -22,6 +21,7 @@ use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
 use crate::object::projection::shown_entries;
 use crate::object::{Conflict, MARKER_FIELD, Object, Path, TypeTag, Value, View, merge};
+use crate::placement::keyspace::KeyspaceSpec;
 use crate::policy::{
     FieldEntry, FieldRule, FieldSet, FileRule, check_compact, check_summable, measure,
 };

@@ -6,7 +6,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{KeyspaceLayout, QuorumMode};
 use crate::id::ReplicationClass;
 use crate::object::Conflict;
 use crate::region::Level;
@@ -47,6 +46,30 @@ pub enum KeyspaceKind {
     },
     /// A majority decides each write, so reads and writes are linearizable; see `conditional`.
     Consistent,
+}
+
+/// Placement of a keyspace's keys. Fixed at creation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyspaceLayout {
+    /// The keys of a collection are stored together, in order. Needed for scans, watches and
+    /// browser sync.
+    #[default]
+    Collection,
+    /// Each key is placed on its own, as in a plain key-value store.
+    Key,
+}
+
+/// Which nodes' acknowledgements count for a write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum QuorumMode {
+    /// Only primaries. Reads from r > n - w replicas include the write.
+    #[default]
+    Strict,
+    /// Also fallbacks, if a primary does not respond in time; the response has their number. Reads
+    /// may miss such a write until the fallbacks have handed it over.
+    Sloppy,
 }
 
 impl KeyspaceSpec {
