@@ -10,11 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ContentLimit, Grant, KeyPattern, Permission, Restriction, Right, WriteRefusal, time_of_key,
-};
+use super::{ContentLimit, Grant, KeyPattern, Restriction, Right, WriteRefusal, time_of_key};
 use crate::address::{KEYSPACE_BYTES_MAX, KeyspaceName};
-use crate::client::{DataRequest, Subject};
 use crate::error::RequestError;
 use crate::group::{AccessRow, UserGroups};
 use crate::policy::{ACCESS_KEYSPACE, Bindings, Claims, GroupId, Policy, User};
@@ -77,15 +74,6 @@ pub struct GroupStanding<'a> {
     pub role: Option<&'a str>,
     /// Whether the group is published.
     pub is_public: bool,
-}
-
-impl<'a> Action<'a> {
-    /// Returns the read or the write that a request is, given the name of its keyspace.
-    #[must_use]
-    pub fn of(request: &'a DataRequest, keyspace: &'a KeyspaceName) -> Self {
-        let Subject { right, collection, key, .. } = request.subject();
-        Self { right, keyspace, collection, key }
-    }
 }
 
 impl Rights {
@@ -151,42 +139,8 @@ impl Rights {
         CallerInfo { user: self.user().cloned(), grants }
     }
 
-    /// Returns the action that remains for a refused write, if that can be a delete and the caller
-    /// can have the right `delete`. This decodes the write. The coordinator must then check that it
-    /// leaves no part of its key.
-    #[must_use]
-    pub fn as_delete<'a>(&self, request: &DataRequest, refused: Action<'a>) -> Option<Action<'a>> {
-        let delete = Action { right: Right::Delete, ..refused };
-        let is_possible = refused.right.is_writing() && self.decide(delete) != Verdict::Forbidden;
-        (is_possible && request.is_delete()).then_some(delete)
-    }
-
-    /// Returns how far the grants allow a request, whose `Action::of` is given.
-    #[must_use]
-    pub fn permission(&self, request: &DataRequest, action: Action<'_>) -> Permission {
-        if self.any(|grant| grant.allows(action)) || self.is_read_of_own_groups(action) {
-            return Permission::Unrestricted;
-        } else if action.right != Right::Write {
-            return Permission::Restricted(Vec::new());
-        }
-
-        let grants = self.writing_grants(action);
-        let writes = grants.iter().filter_map(|grant| self.restriction_of(grant, action));
-
-        // Files never change, so for them `write` is `create` and `delete`.
-        let writes_files = |grant: &Grant| {
-            grant.right == Right::Write && matches!(grant.content, Some(ContentLimit::Files(_)))
-        };
-        let delete = self.as_delete(request, action);
-        let may_delete = delete.is_some_and(|delete| self.any(|grant| grant.allows(delete)))
-            || (grants.iter().any(writes_files) && request.is_delete());
-        Permission::Restricted(
-            may_delete.then_some(Restriction::Delete).into_iter().chain(writes).collect(),
-        )
-    }
-
     /// Returns the writes that a grant allows at the key of an action.
-    fn restriction_of(&self, grant: &Grant, action: Action<'_>) -> Option<Restriction> {
+    pub(crate) fn restriction_of(&self, grant: &Grant, action: Action<'_>) -> Option<Restriction> {
         let fields = match &grant.content {
             None => None,
             Some(ContentLimit::Fields(name)) => Some(Arc::clone(self.policy()?.field_set(name)?)),
@@ -204,7 +158,7 @@ impl Rights {
 
     /// Returns whether a user reads its own row of the keyspace `access`. A watch of that row tells
     /// when the user's groups change.
-    fn is_read_of_own_groups(&self, action: Action<'_>) -> bool {
+    pub(crate) fn is_read_of_own_groups(&self, action: Action<'_>) -> bool {
         let Some(user) = self.user() else { return false };
         action.right == Right::Read
             && action.keyspace.as_str() == ACCESS_KEYSPACE
@@ -249,25 +203,6 @@ impl Rights {
             .filter(|grant| grant.allows(Action { right: Right::Create, ..action }))
             .cloned()
             .collect()
-    }
-
-    /// Checks that a user of an issuer writes only under names that pages can show and delete.
-    ///
-    /// # Errors
-    /// `bad_request`.
-    pub fn check_names(&self, request: &DataRequest) -> Result<(), RequestError> {
-        let Subject { right, collection, key, .. } = request.subject();
-        // Browsers drop dot segments from a URL, even percent-encoded ones.
-        let is_plain =
-            |name: &[u8]| str::from_utf8(name).is_ok_and(|text| !matches!(text, "." | ".."));
-        let is_limited = right == Right::Write && self.user().is_some();
-        if !is_limited || collection.into_iter().chain(key).all(is_plain) || request.is_delete() {
-            return Ok(());
-        }
-        let reason =
-            "the keys and collections that users write must be UTF-8, and neither `.` nor `..`"
-                .into();
-        Err(RequestError::BadRequest { reason })
     }
 
     /// Decides an action as far as that is possible without a group.
@@ -440,7 +375,7 @@ impl Rights {
     }
 
     /// Returns whether some grant passes a test. `ALL` passes every one.
-    fn any(&self, test: impl FnMut(&Grant) -> bool) -> bool {
+    pub(crate) fn any(&self, test: impl FnMut(&Grant) -> bool) -> bool {
         self.0.as_ref().is_none_or(|own| own.grants.iter().any(test))
     }
 }

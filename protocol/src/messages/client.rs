@@ -13,6 +13,7 @@ mod fallback;
 mod lifetimes;
 mod load;
 mod request;
+mod rights;
 mod scan;
 mod subject;
 
