@@ -10,6 +10,7 @@ mod keys;
 pub mod policy;
 mod restriction;
 mod rights;
+pub(crate) mod trial;
 
 use std::fmt;
 use std::str::FromStr;

@@ -4,3 +4,4 @@
 pub mod conditional;
 pub mod group;
 pub mod transaction;
+pub(crate) mod versioned;

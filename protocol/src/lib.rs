@@ -47,9 +47,16 @@ pub use self::base::{
     address, arena, codec, distance, error, feature, frame, id, json, member, sorted, time, trace,
 };
 pub use self::consistent::{conditional, group, transaction};
-pub use self::crdt::{causality, object};
+pub use self::crdt::causality;
 pub use self::document::{index, query};
 pub use self::messages::{
     backup, client, cluster, diagnostics, healing, peer, quota, repair, watch,
 };
 pub use self::placement::{layout, region};
+
+/// Objects, which [`crdt::object`] explains, and the types with which higher layers read them.
+pub mod object {
+    pub use crate::access::trial::TrialWrite;
+    pub use crate::consistent::versioned::{LeaseTerms, Ledger, StoredResult, Versioned};
+    pub use crate::crdt::object::*;
+}

@@ -69,24 +69,25 @@
 
 mod atomic;
 mod author;
-mod base;
-mod bind;
-mod body;
+pub(crate) mod ballots;
+pub(crate) mod base;
+pub(crate) mod bind;
+pub(crate) mod body;
 mod codec;
-mod counter;
+pub(crate) mod counter;
 mod difference;
 mod digest;
-mod dot_map;
-mod edits;
-mod element;
+pub(crate) mod dot_map;
+pub(crate) mod edits;
+pub(crate) mod element;
 mod expiry;
 mod expiry_mark;
 mod fields;
 mod footprint;
-mod gc;
-mod gone;
-mod join;
-mod keyed;
+pub(crate) mod gc;
+pub(crate) mod gone;
+pub(crate) mod join;
+pub(crate) mod keyed;
 mod live;
 mod lww;
 mod marker;
@@ -95,17 +96,15 @@ mod names;
 mod numbered;
 mod offline;
 mod operation;
-mod patch;
-mod projection;
+pub(crate) mod patch;
+pub(crate) mod projection;
 mod refusal;
-mod register;
+pub(crate) mod register;
 mod removed;
 mod reset;
 mod seen_totals;
-mod trial;
 mod validate;
-mod value;
-mod versioned;
+pub(crate) mod value;
 #[cfg(test)]
 mod work;
 
@@ -132,11 +131,9 @@ pub use operation::{Operation, Path};
 pub use patch::{PATCH_PARTS_MAX, Patch, PatchError};
 pub use projection::{Conflict, View};
 pub use seen_totals::SeenTotals;
-pub use trial::TrialWrite;
 pub(crate) use validate::{CROWDED_GAPS_MAX, PATH_BYTES_MAX};
 pub use validate::{Limits, ValidationError, validate, validate_concurrent};
 pub use value::{ContentType, JSON_DEPTH_MAX, MediaType, TypeTag, Value, ValueError};
-pub use versioned::{LeaseTerms, Ledger, StoredResult, Versioned};
 
 pub use crate::msgpack::DecodeError;
 
@@ -153,9 +150,9 @@ use join::DotStore;
 #[derive(Clone, Debug, Default)]
 pub struct Object {
     /// Every write that the object has seen, live or removed.
-    context: Context,
+    pub(crate) context: Context,
     /// The content of the writes that are live.
-    body: Body,
+    pub(crate) body: Body,
     /// Removals of writes that the object has not seen yet.
     gone: Gone,
     /// The estimated size of the body in bytes. Every merge updates it, so that a check of the size
@@ -165,7 +162,7 @@ pub struct Object {
 
 // Creating objects. The merge is in `object/join.rs`.
 impl Object {
-    fn new(context: Context, body: Body) -> Self {
+    pub(crate) fn new(context: Context, body: Body) -> Self {
         let weight = body.weight();
         Self { context, body, gone: Gone::default(), weight }
     }
@@ -354,7 +351,7 @@ impl PartialEq for Object {
 impl Eq for Object {}
 
 /// Estimated size of one range of a context in bytes: an actor and two bounds.
-const CONTEXT_RANGE_WEIGHT: usize = 24;
+pub(crate) const CONTEXT_RANGE_WEIGHT: usize = 24;
 
 /// Most ranges that encoding may add to an object. Guess: they take a few milliseconds. A larger
 /// value lets one encoding stall the node for longer. With a smaller one, more memtable entries

@@ -28,7 +28,7 @@ impl Value {
     }
 
     /// Returns whether the value is `null` or `{}`.
-    pub(super) fn is_placeholder(&self) -> bool {
+    pub(crate) fn is_placeholder(&self) -> bool {
         self.content_type == ContentType::Json
             && matches!(self.bytes.first(), Some(b'n' | b'{'))
             && !self.has_members()

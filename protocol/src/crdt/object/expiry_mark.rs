@@ -86,12 +86,12 @@ impl Entry {
 
 impl Body {
     /// Returns the entries of the register without the expiry marks.
-    pub(super) fn written(&self) -> impl Iterator<Item = (Dot, &Entry)> {
+    pub(crate) fn written(&self) -> impl Iterator<Item = (Dot, &Entry)> {
         self.register.iter().filter(|(_, entry)| !entry.is_expiry_mark())
     }
 
     /// Returns the expiry mark that ends last; `None` if the field has a written value.
-    pub(super) fn expiry_mark(&self) -> Option<(Dot, &Entry)> {
+    pub(crate) fn expiry_mark(&self) -> Option<(Dot, &Entry)> {
         if self.written().next().is_some() {
             return None;
         }

@@ -3,9 +3,9 @@
 
 use crate::causality::Dot;
 use crate::id::Actor;
+use crate::object::ballots::is_ledger;
 use crate::object::body::Body;
 use crate::object::join::DotStore;
-use crate::object::versioned::is_ledger;
 use crate::object::{Element, MARKER_FIELD, Object, Value};
 use crate::time::Hlc;
 

@@ -112,7 +112,7 @@ impl Object {
             && self.live_types().next() == Some(TypeTag::Map)
     }
 
-    pub(super) fn marker(&self) -> Option<&Body> {
+    pub(crate) fn marker(&self) -> Option<&Body> {
         self.body
             .map
             .iter()

@@ -190,7 +190,7 @@ pub(super) fn has_only_fields(
 }
 
 /// Returns the written values that show at this place, in the order of their dots.
-pub(super) fn shown_entries(
+pub(crate) fn shown_entries(
     body: &Body,
     conflict: Conflict,
     wall: WallTime,

@@ -14,19 +14,19 @@ mod purge;
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
-use super::body::Body;
-use super::dot_map::DotMap;
-use super::register::Entry;
-use super::{Conflict, ContentType, Object, Value, View};
 use crate::causality::{Context, Dot};
 use crate::codec;
 use crate::conditional::{
     Ballot, Condition, Epoch, IdempotencyKey, Outcome, Stamp, Standing, Unmet, Version,
 };
-use crate::id::Actor;
 use crate::msgpack::Reader;
+use crate::object::ballots::{BALLOTS, PROMISES, is_ledger};
+use crate::object::body::Body;
+use crate::object::dot_map::DotMap;
+use crate::object::register::Entry;
+use crate::object::{Conflict, ContentType, Object, Value, View};
 use crate::query::Query;
-use crate::time::{Day, Hlc, WallTime};
+use crate::time::{Hlc, WallTime};
 use crate::transaction::{TransactionRecord, WriteIntent};
 
 /// The state of a key in a consistent keyspace.
@@ -297,20 +297,11 @@ impl Object {
     }
 }
 
-/// Returns whether a register value is the ledger of a versioned key.
-pub(super) fn is_ledger(dot: Dot) -> bool {
-    dot.actor == BALLOTS && dot.n.is_multiple_of(2)
-}
-
 /// Returns the dots of the value and of the ledger.
 fn dots(ballot: Ballot) -> [Dot; 2] {
     [2 * ballot.0 - 1, 2 * ballot.0].map(|n| Dot { actor: BALLOTS, n })
 }
 
-/// A day after `Day::LAST`.
-const NEVER: Day = Day(0x7fff);
-const BALLOTS: Actor = Actor::incarnation(0x100).until(NEVER);
-const PROMISES: Actor = Actor::incarnation(0x200).until(NEVER);
 /// The first size of the buffer for a ledger. Guess: a few stored results and a small intent. A
 /// smaller value costs reallocations, and a larger one unused memory.
 const LEDGER_BYTES_USUAL: usize = 768;
