@@ -1,5 +1,9 @@
 //! The examples of RFC 7396, and documents with every type.
 
+mod atomic;
+mod lifetimes;
+mod numbered;
+
 use super::*;
 use crate::causality::Dot;
 use crate::id::Actor;

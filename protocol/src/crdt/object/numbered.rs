@@ -224,27 +224,6 @@ mod tests {
     }
 
     #[test]
-    fn a_put_with_an_earlier_date_survives_at_a_replica_that_missed_the_delete_before_it() {
-        let plain = Operation::Put { value: Value::json("1") };
-        for put in [crate::document::merge_patch(r#"{"a": {"b": 1}}"#).unwrap(), plain] {
-            let ahead = Numbered {
-                session: SESSION,
-                number: 1,
-                operation: &put,
-                seen: None,
-                seen_totals: None,
-            };
-            let first = ahead.bind(&Object::default(), WallTime(3_000)).unwrap();
-            let deleted = merge(&first, &bound(2, &Operation::Delete, &first).unwrap());
-            let third = bound(3, &put, &deleted).unwrap();
-
-            let mut stale = merge(&first, &third);
-            stale.prune_lww();
-            assert_eq!(merge(&stale, &deleted), merge(&deleted, &third));
-        }
-    }
-
-    #[test]
     fn a_write_that_is_repeated_does_not_win_over_what_replaced_it() {
         let put = |text: &str| Operation::Put { value: Value::json(text.to_owned()) };
         let first = bound(1, &put("1"), &Object::default()).unwrap();
@@ -255,33 +234,5 @@ mod tests {
         let replaced = merge(&first, &theirs.bind(&first, WallTime(6)).unwrap());
         let again = bound(1, &put("1"), &replaced).unwrap();
         assert_eq!(merge(&replaced, &again), replaced);
-    }
-
-    #[test]
-    fn a_repetition_hides_no_field_at_a_replica_that_has_missed_its_replacement() {
-        use crate::document::{Document, merge_patch, whole_write};
-
-        let by_another = |actor, operation: &Operation, found: &Object| {
-            let session = Actor::session(20_000, actor);
-            let write = Numbered { session, number: 1, operation, seen: None, seen_totals: None };
-            merge(found, &write.bind(found, WallTime(6)).unwrap())
-        };
-        let shown = |object: &Object| {
-            Document::of(&object.view(Conflict::Lww, WallTime(7))).map(|document| document.json)
-        };
-        let created = by_another(2, &whole_write(r#"{"price":30}"#).unwrap(), &Object::default());
-        let changes = [merge_patch(r#"{"price":25}"#), whole_write(r#"{"price":25}"#)];
-        for change in changes.map(Result::unwrap) {
-            // The session writes another field. Its first attempt reaches the replica.
-            let own = merge_patch(r#"{"sold":true}"#).unwrap();
-            let changed = by_another(3, &change, &created);
-            let first = bound(1, &own, &changed).unwrap();
-            let replica = merge(&created, &first);
-            assert_eq!(shown(&replica).as_deref(), Some(r#"{"price":30,"sold":true}"#));
-
-            let repeated = bound(1, &own, &merge(&changed, &first)).unwrap();
-            let replica = merge(&replica, &repeated);
-            assert_eq!(shown(&replica).as_deref(), Some(r#"{"price":25,"sold":true}"#));
-        }
     }
 }

@@ -257,4 +257,4 @@ fn is_marker(path: &Path) -> bool {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

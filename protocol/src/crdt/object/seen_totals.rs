@@ -116,14 +116,11 @@ impl SeenTotals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::document::{Document, whole_write};
-    use crate::error::RequestError;
-    use crate::object::{Conflict, Numbered, Operation, merge};
+    use crate::object::{Numbered, Operation, merge};
     use crate::time::WallTime;
 
     const NOW: WallTime = WallTime(5);
     const SITE: Actor = Actor::session(20_000, 1);
-    const EDITOR: Actor = Actor::session(20_000, 2);
 
     fn write(session: Actor, number: u32, operation: &Operation, found: &Object) -> Object {
         let write = Numbered { session, number, operation, seen: None, seen_totals: None };
@@ -133,28 +130,6 @@ mod tests {
     fn add(field: &str, by: i64) -> Operation {
         let operation = Box::new(Operation::CounterAdd { by });
         Operation::MapUpdate { field: field.into(), operation }
-    }
-
-    #[test]
-    fn a_put_replaces_the_additions_that_were_read_and_later_ones_count() {
-        let draft = whole_write(r#"{"likes":0,"title":"Draft","views":0}"#).unwrap();
-        let created = write(SITE, 1, &draft, &Object::default());
-        let read = write(SITE, 2, &add("views", 3), &created);
-        let viewed = write(SITE, 3, &add("views", 4), &read);
-        let found = write(SITE, 4, &add("likes", -1), &viewed);
-
-        let seen = read.context();
-        let totals = SeenTotals::decode(&SeenTotals::of(&read).encode(seen), seen).unwrap();
-        let edit = whole_write(r#"{"likes":0,"title":"Final","views":3}"#).unwrap();
-        let put = |seen_totals| {
-            Numbered { session: EDITOR, number: 1, operation: &edit, seen: Some(seen), seen_totals }
-                .bind(&found, NOW)
-        };
-        assert_eq!(put(None), Err(RequestError::CounterChanged));
-
-        let edited = merge(&found, &put(Some(&totals)).unwrap());
-        let shown = Document::of(&edited.view(Conflict::Lww, NOW)).unwrap();
-        assert_eq!(shown.json, r#"{"likes":-1,"title":"Final","views":7}"#);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Tests of patches, bases and the marker, on objects alone.
 
-mod lifetimes;
+pub(crate) mod lifetimes;
 
 use super::*;
 use crate::causality::{Context, Dot};
@@ -19,7 +19,7 @@ fn put(json: &str) -> Operation {
     Operation::Put { value: Value::json(json.to_owned()) }
 }
 
-fn add(by: i64) -> Operation {
+pub(crate) fn add(by: i64) -> Operation {
     Operation::CounterAdd { by }
 }
 
@@ -38,7 +38,7 @@ fn parts(parts: &[(&str, Operation)]) -> Vec<(Path, Operation)> {
         .collect()
 }
 
-fn patch(some: &[(&str, Operation)]) -> Operation {
+pub(crate) fn patch(some: &[(&str, Operation)]) -> Operation {
     Operation::Patch(Patch::new(parts(some)).unwrap())
 }
 
