@@ -45,6 +45,7 @@ fn check_repository() -> io::Result<Vec<Finding>> {
 
     let mut found: Vec<_> = files.iter().flat_map(check).collect();
     found.extend(citations::unresolved(&files));
+    found.extend(layers::exports_are_imported_from_below(&files));
     found.extend(names::doubled_types(&files));
     found.extend(manifests::unlisted(&workspace, files.iter().map(|file| file.path)));
     found.extend(manifests::untested(&workspace, &files));
