@@ -26,7 +26,9 @@ PATIENCE_SECONDS = 300
 VALUE = "a new value"
 HELLO, WELCOME, REQUEST, RESPONSE = 1, 2, 3, 4
 PROTOCOL = int(
-    re.search(r"PROTOCOL_VERSIONS.* = \((\d+)", (ROOT / "protocol/src/client.rs").read_text())[1]
+    re.search(
+        r"PROTOCOL_VERSIONS.* = \((\d+)", (ROOT / "protocol/src/messages/client.rs").read_text()
+    )[1]
 )
 
 

@@ -18,7 +18,7 @@
 //!
 //! Members publish their progress in the cluster metadata (`Stability`). `TombstoneGc::check` runs
 //! when that has changed, and at regular times, and takes every step that is possible. `days` keeps
-//! the calendar. What is purged from an object is in `protocol/src/object/gc.rs`. See also
+//! the calendar. What is purged from an object is in `protocol/src/crdt/object/gc.rs`. See also
 //! docs/design/tombstone-gc.md.
 //!
 //! # Invariants

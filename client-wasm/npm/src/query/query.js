@@ -2,8 +2,8 @@
 //
 // Invariant: rows, order, cursors and errors are those of a node. `protocol/tests/queries.json`
 // tests both.
-// A *term* is a value in a form that sorts (`values/terms.js`). Source: `protocol/src/query.rs`,
-// docs/guides/documents.md.
+// A *term* is a value in a form that sorts (`values/terms.js`). Source:
+// `protocol/src/document/query.rs`, docs/guides/documents.md.
 
 import { ShoalError } from '../errors.js';
 import { isObject, isText, utf8 } from '../values/json.js';

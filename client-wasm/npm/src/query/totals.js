@@ -3,7 +3,7 @@
 // Shape: a row or a page has a list of *operands* for each aggregate. That of a sum is a `bigint`
 // in units of 10^-400, and that of `min` or `max` is a term with its value. A number beyond the
 // limit of nodes for sums is `undefined`.
-// Source: `protocol/src/query/aggregate.rs`.
+// Source: `protocol/src/document/query/aggregate.rs`.
 // Invariant: a sum is rounded once, at the end.
 
 import { ShoalError } from '../errors.js';

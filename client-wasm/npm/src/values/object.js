@@ -4,7 +4,7 @@
 // Shape: a *view* lists the live content by type, each as `{ type, value }`: usually one type,
 // several after concurrent writes of different types. The readers of one body share a *place*, in
 // which they note its values and edits. Dates are read only where they can decide something.
-// Invariant: views are those of `protocol/src/object/projection.rs`. `test/object.test.mjs`
+// Invariant: views are those of `protocol/src/crdt/object/projection.rs`. `test/object.test.mjs`
 // compares them.
 
 import {
@@ -301,7 +301,8 @@ function valueOf(one, read) {
   return value;
 }
 
-// Applies the edits of a field to each value that is their base (`protocol/src/object/edits.rs`).
+// Applies the edits of a field to each value that is their base
+// (`protocol/src/crdt/object/edits.rs`).
 function edited(view, { entries, sum, added, removed }) {
   const [register] = view;
   const appended =

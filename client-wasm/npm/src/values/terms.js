@@ -1,8 +1,8 @@
 // The terms of a field, their order, and cursors.
 //
 // Shape: a term is a binary string that sorts like its value, and begins with the tag of its type.
-// Source: `protocol/src/query/{field,number,term}.rs`. Cursors have the same bytes as those of
-// nodes.
+// Source: `protocol/src/document/query/{field,number,term}.rs`. Cursors have the same bytes as
+// those of nodes.
 
 import { MARK, binary, isObject, isText, utf8 } from './json.js';
 

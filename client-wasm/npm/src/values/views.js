@@ -71,7 +71,7 @@ export function rowOf(key, reading) {
   return rows.get(reading);
 }
 
-// Returns the row of a query that selects `paths`, as `protocol/src/query/select.rs` does.
+// Returns the row of a query that selects `paths`, as `protocol/src/document/query/select.rs` does.
 export const projectionOf = (key, reading, paths) => ({
   key,
   fields: selected(rowOf(key, reading).value, paths) ?? {},
