@@ -67,6 +67,8 @@
 //! docs/formats/object.md. A type with dots for its entries can use `DotMap`; one that is merged by
 //! a maximum resembles `counter.rs`.
 
+// `crate::object` is the module of that name in `lib.rs`, which can pass on only the submodules
+// that are `pub(crate)`.
 mod atomic;
 mod author;
 pub(crate) mod ballots;

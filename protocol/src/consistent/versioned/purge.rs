@@ -34,6 +34,7 @@ impl Versioned {
 impl Object {
     /// Returns the horizon from which the row of a consistent key can be removed. `None` if the key
     /// has a value, a fencing token or an open transaction, and for the objects of other keyspaces.
+    /// Tombstone GC (`crdt/object/gc.rs`) calls this for every row, from the layer below.
     pub(crate) fn deleted_key_end(&self) -> Option<Day> {
         if !self.is_vacant() && !self.has_only_ledger() {
             return None;
