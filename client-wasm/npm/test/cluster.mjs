@@ -10,13 +10,15 @@ import { createInterface } from 'node:readline';
 import { after } from 'node:test';
 import { chromium } from 'playwright-core';
 
-const ROOT = resolve(import.meta.dirname, '../../..');
+export const ROOT = resolve(import.meta.dirname, '../../..');
 export const PROGRAM = process.env.SHOAL_PROGRAM ?? join(ROOT, 'target/debug/shoal');
-const FILES = join(ROOT, 'client-wasm/npm/dist');
+export const FILES = join(ROOT, 'client-wasm/npm/dist');
 const CHROMIUM =
   process.env.CHROMIUM ?? ['/usr/bin/chromium', '/usr/bin/google-chrome'].find(existsSync);
 // Only ends a wait that would otherwise hang. Playwright's own 30 s can pass on a busy machine.
 const HANG_MS = 300_000;
+
+export const newDirectory = () => mkdtempSync(join(tmpdir(), 'shoal-browser-'));
 
 // `shoal dev` in a directory of its own.
 export class Cluster {
@@ -35,14 +37,23 @@ export class Cluster {
     return Cluster.launch(await freePorts(), more);
   }
 
-  static async launch(base, more) {
-    const directory = mkdtempSync(join(tmpdir(), 'shoal-browser-'));
+  // The nodes continue with the data in `directory`, if it has any. `program` and `env` also apply
+  // to the commands of `run`.
+  static async launch(base, more, { directory = newDirectory(), program = PROGRAM, env } = {}) {
     const options = ['--port-base', String(base), '--restart-after', '1', ...more];
-    const process = spawn(PROGRAM, ['dev', ...options], {
+    const process = spawn(program, ['dev', ...options], {
       cwd: directory,
+      env,
       stdio: ['ignore', 'pipe', 'pipe'],
     });
-    const cluster = Object.assign(new Cluster(), { directory, base, process, pids: [] });
+    const cluster = Object.assign(new Cluster(), {
+      directory,
+      base,
+      process,
+      program,
+      env,
+      pids: [],
+    });
     createInterface(process.stderr).on('line', (line) => {
       const again = line.match(/^n(\d) is started again, pid (\d+)/);
       if (again) cluster.pids[again[1] - 1] = Number(again[2]);
@@ -79,8 +90,9 @@ export class Cluster {
   // Runs a command against this cluster with `input` as its standard input, and returns its output.
   run(args, input = '') {
     return new Promise((done, failed) => {
-      const child = spawn(PROGRAM, args, {
+      const child = spawn(this.program, args, {
         cwd: this.directory,
+        env: this.env,
         stdio: ['pipe', 'pipe', 'inherit'],
       });
       // A command that does not read its input may have ended already.
@@ -93,10 +105,15 @@ export class Cluster {
     });
   }
 
-  async stop() {
+  // Stops the nodes, and keeps their data.
+  async halt() {
     const ended = new Promise((done) => this.process.on('close', done));
     this.process.kill('SIGINT');
     await ended;
+  }
+
+  async stop() {
+    await this.halt();
     rmSync(this.directory, { recursive: true });
   }
 }
@@ -209,7 +226,7 @@ export async function until(page, look, wanted) {
 
 // Returns the first of three free ports in a row. The one before them is free, too, for the
 // development login.
-async function freePorts() {
+export async function freePorts() {
   for (;;) {
     const base = 20000 + Math.floor(Math.random() * 10000);
     const isFree = (port) =>

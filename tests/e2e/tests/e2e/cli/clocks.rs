@@ -7,7 +7,7 @@ use super::access::http;
 use super::servers::Servers;
 
 /// Returns the environment of a process whose wall clock is wrong by `offset`, such as `-2d`.
-fn wrong_clock(offset: &str) -> [(&'static str, String); 3] {
+pub(super) fn wrong_clock(offset: &str) -> [(&'static str, String); 3] {
     [
         ("LD_PRELOAD", format!("/usr/lib/{ARCH}-linux-gnu/faketime/libfaketimeMT.so.1")),
         ("FAKETIME", offset.to_owned()),

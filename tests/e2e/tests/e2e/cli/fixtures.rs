@@ -1,7 +1,9 @@
 //! Files that earlier programs wrote (tests/fixtures): backups, exports and data directories.
 //!
-//! Invariant: no test writes an expiring value into an old data directory, whose trusted time is
-//! far from today.
+//! Invariant: no test writes an expiring value into an old data directory at today's time, which is
+//! far from the directory's trusted time. The tests in `killed` set the clocks.
+
+mod killed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -90,7 +92,7 @@ fn the_exports_of_earlier_programs_are_imported() {
 
 #[test]
 fn the_data_directories_of_earlier_releases_are_opened() {
-    for version in VERSIONS.into_iter().filter(|version| !version.starts_with("format-")) {
+    for version in releases() {
         let place = Place::new();
         let archive = format!("{FIXTURES}/{version}/shoal-dev.tar.gz");
         assert!(
@@ -221,6 +223,11 @@ fn check_definitions(dev: &Dev, version: &str) {
     }
 }
 
+/// Returns the versions that were released, without the development builds.
+fn releases() -> impl Iterator<Item = &'static str> {
+    VERSIONS.into_iter().filter(|version| !version.starts_with("format-"))
+}
+
 /// Returns whether the fixture has write rules, and with them a region and a compound index.
 fn has_all_features(version: &str) -> bool {
     !version.starts_with("format-")
@@ -244,9 +251,12 @@ fn records(export: &str) -> BTreeSet<String> {
 
 /// Returns the exported files by their keyspaces.
 fn exports(version: &str) -> BTreeMap<String, PathBuf> {
-    let paths = fs::read_dir(format!("{FIXTURES}/{version}/export"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
+    exports_in(&format!("{version}/export"))
+}
+
+fn exports_in(folder: &str) -> BTreeMap<String, PathBuf> {
+    let paths =
+        fs::read_dir(format!("{FIXTURES}/{folder}")).unwrap().map(|entry| entry.unwrap().path());
     paths.map(|path| (path.file_stem().unwrap().to_str().unwrap().to_owned(), path)).collect()
 }
 
