@@ -1,8 +1,10 @@
 //! Loads a replica from the records of its store, and writes these records.
 //!
 //! Shape: every value but a page is MessagePack, and `Record::Format` has the version of all
-//! values. A store with another version is not changed. The values contain the session's proof, so
-//! the store must be as private as the browser's profile.
+//! values. A store of an earlier release is read as it is, and its first commit raises the version,
+//! so that the earlier client refuses it from then on. A store with any other version is not
+//! changed. The values contain the session's proof, so the store must be as private as the
+//! browser's profile.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -26,8 +28,8 @@ pub enum StoreError {
     /// A newer version has written the store. Use that version, or begin with an empty store.
     #[error("a newer version of this page has changed the store (format {found}): reload")]
     Newer { found: u16 },
-    /// An older version has written the store. Only that version can send the writes that wait in
-    /// it.
+    /// A development build from before the first release has written the store. Only that build can
+    /// send the writes that wait in it.
     #[error(
         "an older version of this page wrote the store (format {found}): let it send its writes, then call logout() and reload"
     )]
@@ -59,7 +61,7 @@ impl Replica {
         let mut entries = SortedMap::new();
         let mut identity = StoredIdentity::default();
 
-        let has_format = check_format(&records)?;
+        let format = check_format(&records)?;
         for StoredRecord { table, key, value } in records {
             let value = value.ok_or(StoreError::Damaged { table })?;
             match Record::of(table, &key)? {
@@ -91,7 +93,7 @@ impl Replica {
         let clock = Hlc::default();
         let mut replica =
             Self { keyspaces, held, outbox, minter, delivery, journal, clock, loaded };
-        if !has_format {
+        if format != Some(FORMAT) {
             replica.journal.note(Record::Format);
         }
         if let Some(sent_through) = sent_through {
@@ -122,15 +124,14 @@ impl Replica {
     }
 }
 
-/// Checks that this version can read the records. Returns false for a new store, which has no
-/// format.
-fn check_format(records: &[StoredRecord]) -> Result<bool, StoreError> {
+/// Checks that this version can read the records. Returns their format; a new store has none.
+fn check_format(records: &[StoredRecord]) -> Result<Option<u16>, StoreError> {
     let (table, key) = Record::Format.key();
     let stored = records.iter().find(|record| record.table == table && record.key == key);
-    let Some(value) = stored.and_then(|record| record.value.as_ref()) else { return Ok(false) };
+    let Some(value) = stored.and_then(|record| record.value.as_ref()) else { return Ok(None) };
     match read(table, value)? {
-        FORMAT => Ok(true),
-        found @ ..FORMAT => Err(StoreError::Older { found }),
+        found @ FORMAT_OLDEST..=FORMAT => Ok(Some(found)),
+        found @ ..FORMAT_OLDEST => Err(StoreError::Older { found }),
         found => Err(StoreError::Newer { found }),
     }
 }
@@ -172,4 +173,6 @@ fn entry(table: Table, value: &Blob) -> Result<Entry, StoreError> {
 }
 
 /// Version of all values.
-const FORMAT: u16 = 10;
+const FORMAT: u16 = 11;
+/// The format of release 0.3.0. Every later release opens it (docs/formats/evolution.md#files).
+const FORMAT_OLDEST: u16 = 10;

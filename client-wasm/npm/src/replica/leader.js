@@ -40,7 +40,7 @@ const SLICE_BYTES = 1 << 20;
 // Errors that another node may not have.
 const CUT_OFF = ['unavailable', 'not_serving', 'unknown', 'wrong_region'];
 // The version of the messages between tabs. Raise it when older tabs would not understand them.
-export const TAB_PROTOCOL = 10;
+export const TAB_PROTOCOL = 11;
 
 export class Leader {
   #engine;

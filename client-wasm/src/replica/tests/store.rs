@@ -92,10 +92,26 @@ fn a_store_of_another_format_is_refused() {
         Replica::load(records.collect(), browser.witness, 1, &mut Vec::new())
     };
 
-    assert_eq!(load(&[3]).unwrap_err(), StoreError::Older { found: 3 });
+    assert_eq!(load(&[9]).unwrap_err(), StoreError::Older { found: 9 });
     assert_eq!(load(&[10]).unwrap().pending_count(), 1);
-    assert_eq!(load(&[11]).unwrap_err(), StoreError::Newer { found: 11 });
+    assert_eq!(load(&[11]).unwrap().pending_count(), 1);
+    assert_eq!(load(&[12]).unwrap_err(), StoreError::Newer { found: 12 });
     assert!(matches!(load(&[0xc1]), Err(StoreError::Damaged { .. })));
+}
+
+#[test]
+fn the_first_commit_raises_the_format_of_an_earlier_release() {
+    let (mut server, mut browser) = pair();
+    browser.write(&note(), add(5));
+    browser.settle_store();
+    let format = Record::Format.key();
+    browser.history.last_mut().unwrap().insert(format.clone(), Bytes::from_static(&[10]));
+
+    let commits_count = browser.history.len();
+    browser.restart(true, 0);
+    browser.settle(&mut server);
+    assert_eq!(browser.history[commits_count][&format][..], [11]);
+    assert_eq!(browser.view(&note()), Ok(View::Counter(5)));
 }
 
 #[test]

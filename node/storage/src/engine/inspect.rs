@@ -341,7 +341,7 @@ fn read_meta(disk: &impl Disk) -> Result<(Meta, MetaContent), OpenError> {
     }
     let meta = open_meta(disk, CACHE_BYTES)?;
     let content = in_file(META_FILE, || meta.read())?;
-    if content.identity.format != super::open::FORMAT {
+    if !super::open::is_readable(content.identity.format) {
         return Err(OpenError::OtherFormat { found: content.identity.format });
     }
     Ok((meta, content))

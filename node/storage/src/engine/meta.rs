@@ -157,11 +157,11 @@ fn encode_identity(identity: StoreIdentity) -> Vec<u8> {
     body
 }
 
-/// Decodes the identity. If its format is not this version's, only the format number is read.
+/// Decodes the identity. If this version does not read its format, only the number is read.
 fn decode_identity(body: &[u8]) -> Option<StoreIdentity> {
     let (format, rest) = body.split_first_chunk::<4>()?;
     let format = u32::from_be_bytes(*format);
-    if format != super::open::FORMAT {
+    if !super::open::is_readable(format) {
         return Some(StoreIdentity { format, store_id: 0, node: NodeId(0), cluster: None });
     }
     let [store_id, node, cluster] = numbers(rest)?;

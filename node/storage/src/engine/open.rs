@@ -5,7 +5,9 @@
 //! `meta.redb` exists. (redb cannot open a file after an interrupted creation.) The WAL creates its
 //! own files.
 //! Invariant: a data directory that belongs to another node is refused and keeps its content. One
-//! of another format keeps every byte, because the host calls `check_format` first.
+//! of a format that is not read keeps every byte, because the host calls `check_format` first.
+//! Invariant: a store of an older format gets the present number before anything else is written to
+//! it. So an older program refuses the store, instead of taking newer objects for damage.
 
 use std::io;
 use std::sync::Arc;
@@ -31,8 +33,10 @@ use super::threads::{ReadThread, RowsThread, WalThread, WalWork};
 use super::wal::{Damage, Damaged, Wal, WalOptions};
 use super::{Engine, damage, guarded, set_aside};
 
-/// Format version of the data directory that this version reads and writes.
-pub(super) const FORMAT: u32 = 13;
+/// Format version of the data directory that this version writes.
+const FORMAT: u32 = 14;
+/// The format of release 0.3.0. Every later release opens it (docs/formats/evolution.md#files).
+const FORMAT_OLDEST: u32 = 13;
 
 /// The `OpenOptions::feed_bytes_min` of a node: about 15,000 changes.
 pub const FEED_BYTES_MIN: u64 = 1 << 20;
@@ -107,11 +111,13 @@ pub enum OpenError {
         "the data directory belongs to cluster {found}, not {expected}; check --data-dir and --cluster"
     )]
     OtherCluster { found: ClusterId, expected: ClusterId },
-    /// Another version of Shoal wrote the directory. A backup carries its data over.
+    /// A newer version of Shoal, or a development build, wrote the directory. A backup carries its
+    /// data over.
     #[error(
-        "the data directory has format {found}, and this version reads only format {FORMAT}; nothing was changed. \
-         Start the cluster with the program that wrote it and run its `shoal backup create`. Then run `shoal restore` \
-         against a new cluster with empty directories, and create tokens again (docs/runbooks/upgrading.md)"
+        "the data directory has format {found}, and this version reads only formats {FORMAT_OLDEST} to {FORMAT}; \
+         nothing was changed. Start the cluster with the program that wrote it and run its `shoal backup create`. \
+         Then run `shoal restore` against a new cluster with empty directories, and create tokens again \
+         (docs/runbooks/upgrading.md)"
     )]
     OtherFormat { found: u32 },
     /// Another process uses the data directory. Stop that process.
@@ -256,9 +262,14 @@ pub fn check_format(meta_file: &[u8]) -> Result<(), OpenError> {
         Meta::new(database).identity().map(|identity| identity.format)
     });
     match found {
-        Ok(found) if found != FORMAT => Err(OpenError::OtherFormat { found }),
+        Ok(found) if !is_readable(found) => Err(OpenError::OtherFormat { found }),
         Ok(_) | Err(_) => Ok(()),
     }
+}
+
+/// Returns whether this version reads a store of this format.
+pub(super) fn is_readable(format: u32) -> bool {
+    (FORMAT_OLDEST..=FORMAT).contains(&format)
 }
 
 /// Creates the files of an empty store.
@@ -354,31 +365,33 @@ fn begin_meta(
     Meta::new(database).begin(identity, leases)
 }
 
-/// Refuses a store of another format, node or cluster. Assigns a store without a cluster to the one
-/// in `options`. Returns the store's cluster.
+/// Refuses a store of an unreadable format, or of another node or cluster. Raises an older format,
+/// and assigns a store without a cluster to the one in `options`. Returns the store's cluster.
 fn check_identity(
     meta: &Meta,
     identity: StoreIdentity,
     options: &OpenOptions,
 ) -> Result<Option<ClusterId>, OpenError> {
-    if identity.format != FORMAT {
+    if !is_readable(identity.format) {
         return Err(OpenError::OtherFormat { found: identity.format });
     }
     if identity.node != options.node {
         return Err(OpenError::OtherNode { found: identity.node, expected: options.node });
     }
-    match (identity.cluster, options.cluster) {
-        (Some(found), Some(expected)) if found != expected => {
-            Err(OpenError::OtherCluster { found, expected })
-        }
-        (None, Some(_)) => {
-            in_file(META_FILE, || {
-                meta.put_identity(StoreIdentity { cluster: options.cluster, ..identity })
-            })?;
-            Ok(options.cluster)
-        }
-        (found, _) => Ok(found),
+    if let (Some(found), Some(expected)) = (identity.cluster, options.cluster)
+        && found != expected
+    {
+        return Err(OpenError::OtherCluster { found, expected });
     }
+
+    // The files of an older format are valid in the present one, so only the number changes. That
+    // is one commit: a crash leaves the store in either format.
+    let cluster = identity.cluster.or(options.cluster);
+    let present = StoreIdentity { format: FORMAT, cluster, ..identity };
+    if present != identity {
+        in_file(META_FILE, || meta.put_identity(present))?;
+    }
+    Ok(cluster)
 }
 
 struct ReplayedWal {
@@ -523,18 +536,84 @@ const ROWS_NEW_FILE: &str = "rows.redb.new";
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
+
     use super::*;
 
-    #[test]
-    fn another_format_is_refused() {
-        let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
-        let meta = Meta::new(database);
-        let identity =
-            StoreIdentity { format: FORMAT + 1, store_id: 1, node: NodeId(1), cluster: None };
-        meta.begin(identity, StoreLeases { incarnation: Actor(1), lsns_end: 0 }).unwrap();
-        let identity = meta.read().unwrap().identity;
+    /// A file that keeps its content after each change, as a crash at that moment would leave it.
+    #[derive(Clone, Debug)]
+    struct FileHistory(Arc<Mutex<Vec<Vec<u8>>>>);
+
+    impl FileHistory {
+        fn new(content: Vec<u8>) -> Self {
+            Self(Arc::new(Mutex::new(vec![content])))
+        }
+
+        fn images(&self) -> Vec<Vec<u8>> {
+            self.0.lock().unwrap().clone()
+        }
+
+        fn last(&self) -> Vec<u8> {
+            self.0.lock().unwrap().last().unwrap().clone()
+        }
+
+        fn change(&self, change: impl FnOnce(&mut Vec<u8>)) {
+            let mut content = self.last();
+            change(&mut content);
+            self.0.lock().unwrap().push(content);
+        }
+
+        fn open(&self) -> Meta {
+            Meta::new(Database::builder().create_with_backend(self.clone()).unwrap())
+        }
+    }
+
+    impl StorageBackend for FileHistory {
+        fn len(&self) -> io::Result<u64> {
+            Ok(self.0.lock().unwrap().last().unwrap().len() as u64)
+        }
+
+        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+            let at = usize::try_from(offset).unwrap();
+            out.copy_from_slice(&self.0.lock().unwrap().last().unwrap()[at..at + out.len()]);
+            Ok(())
+        }
+
+        fn set_len(&self, len: u64) -> io::Result<()> {
+            self.change(|content| content.resize(usize::try_from(len).unwrap(), 0));
+            Ok(())
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+            let at = usize::try_from(offset).unwrap();
+            self.change(|content| content[at..at + bytes.len()].copy_from_slice(bytes));
+            Ok(())
+        }
+    }
+
+    const LEASES: StoreLeases = StoreLeases { incarnation: Actor(1), lsns_end: 9 };
+
+    fn identity(format: u32) -> StoreIdentity {
+        StoreIdentity { format, store_id: 1, node: NodeId(1), cluster: Some(ClusterId(2)) }
+    }
+
+    /// Returns the bytes of a meta file of this format.
+    fn meta_file(format: u32) -> Vec<u8> {
+        let file = FileHistory::new(Vec::new());
+        let meta = file.open();
+        meta.begin(identity(format), LEASES).unwrap();
+        meta.put_blob("metadata", b"kept").unwrap();
+        drop(meta);
+        file.last()
+    }
+
+    fn open_as(node: NodeId, meta: &Meta) -> Result<Option<ClusterId>, OpenError> {
         let options = OpenOptions {
-            node: NodeId(1),
+            node,
             cluster: None,
             incarnation: Actor(1),
             cache_bytes: 0,
@@ -546,7 +625,44 @@ mod tests {
             doubt: Doubt::Nothing,
             file_bytes_max: u64::MAX,
         };
-        let refused = check_identity(&meta, identity, &options);
-        assert!(matches!(refused, Err(OpenError::OtherFormat { found }) if found == FORMAT + 1));
+        check_identity(meta, meta.read().unwrap().identity, &options)
+    }
+
+    #[test]
+    fn a_format_before_the_first_release_and_a_newer_one_are_refused() {
+        for format in [FORMAT_OLDEST - 1, FORMAT + 1] {
+            let bytes = meta_file(format);
+            let is_refusal =
+                |error| matches!(error, OpenError::OtherFormat { found } if found == format);
+            assert!(check_format(&bytes).is_err_and(is_refusal));
+            assert!(open_as(NodeId(1), &FileHistory::new(bytes).open()).is_err_and(is_refusal));
+        }
+    }
+
+    #[test]
+    fn an_older_format_is_raised_whenever_the_process_crashes() {
+        let file = FileHistory::new(meta_file(FORMAT_OLDEST));
+        let meta = file.open();
+        assert_eq!(open_as(NodeId(1), &meta).unwrap(), Some(ClusterId(2)));
+
+        let mut formats = Vec::new();
+        for image in file.images() {
+            check_format(&image).unwrap();
+            let meta = FileHistory::new(image).open();
+            formats.push(meta.identity().unwrap().format);
+            open_as(NodeId(1), &meta).unwrap();
+            let content = meta.read().unwrap();
+            assert_eq!((content.identity, content.leases), (identity(FORMAT), LEASES));
+            assert_eq!(content.blobs["metadata"], b"kept"[..]);
+        }
+        formats.dedup();
+        assert_eq!(formats, [FORMAT_OLDEST, FORMAT]);
+    }
+
+    #[test]
+    fn the_store_of_another_node_keeps_its_older_format() {
+        let meta = FileHistory::new(meta_file(FORMAT_OLDEST)).open();
+        assert!(matches!(open_as(NodeId(7), &meta), Err(OpenError::OtherNode { .. })));
+        assert_eq!(meta.identity().unwrap(), identity(FORMAT_OLDEST));
     }
 }
