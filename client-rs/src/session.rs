@@ -138,7 +138,7 @@ pub struct BoundOperation {
     /// Whether this is a patch that is based on a read; see `Write::has_read`.
     pub has_read: bool,
     /// The regions that need a quorum; `None` for the keyspace's setting.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub level: Option<Level>,
 }
 

@@ -62,7 +62,7 @@ pub(super) struct Entry {
     /// or the end of its session. The next attempt waits until this is durably false.
     pub(super) is_unstored: bool,
     /// The regions that must acknowledge the write; `None` for the keyspace's setting.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub(super) level: Option<Level>,
 }
 

@@ -41,7 +41,7 @@ pub struct Transaction {
     /// that is refused.
     pub is_sent_once: bool,
     /// The turn that the sender has taken before it read the keys. The transaction ends it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub turn: Option<TurnId>,
 }
 

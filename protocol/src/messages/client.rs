@@ -120,7 +120,7 @@ pub struct ClientCall {
     /// Whether the client knows its keyspaces only by the names with which they were created. A
     /// request for one that an undrop has renamed then fails with `KeyspaceGone`. So a client that
     /// has missed the drop looks its name up again, instead of following the data.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub expects_original_name: bool,
 }
 
@@ -144,7 +144,7 @@ pub struct Get {
     /// Context that the response must include, for consistent reads after writes.
     pub min_ctx: Option<EncodedContext>,
     /// The regions that need a quorum; `None` for the keyspace's setting.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub level: Option<Level>,
 }
 
@@ -174,7 +174,7 @@ pub struct Write {
     /// types, as concurrent with them.
     pub has_read: bool,
     /// The regions that need a quorum; `None` for the keyspace's setting.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub level: Option<Level>,
 }
 
@@ -193,7 +193,7 @@ pub struct Operate {
     /// Quorum mode; `None` for the keyspace's setting.
     pub quorum: Option<QuorumMode>,
     /// The regions that need a quorum; `None` for the keyspace's setting.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub level: Option<Level>,
 }
 
@@ -214,7 +214,7 @@ pub struct OperateOnCopy {
     /// removal.
     pub offline: Option<Box<OfflineTerms>>,
     /// The regions that need a quorum; `None` for the keyspace's setting.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub level: Option<Level>,
 }
 
@@ -324,7 +324,7 @@ pub struct Got {
     pub weak: bool,
     /// The object has all that is left of the actors that ended by this day; see
     /// `Object::drop_purged`.
-    #[serde(default, skip_serializing_if = "Day::is_none")]
+    #[serde(default)]
     pub horizon: Day,
 }
 
@@ -436,7 +436,7 @@ pub struct Routes {
     /// For each partition, the owners in all regions as indexes into `nodes`.
     pub preference: Vec<Vec<u16>>,
     /// The nodes that are passed over as proposers because they are slow, as indexes into `nodes`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub slow: Vec<u16>,
 }
 
@@ -560,4 +560,4 @@ pub const BATCH_COUNT_MAX: usize = 1_000;
 pub const SCAN_LIMIT_MAX: u32 = 10_000;
 /// Lowest and highest protocol version that this build supports. Messages can grow without a
 /// new version (docs/formats/evolution.md).
-pub const PROTOCOL_VERSIONS: (u16, u16) = (11, 11);
+pub const PROTOCOL_VERSIONS: (u16, u16) = (12, 12);

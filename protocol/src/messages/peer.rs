@@ -85,12 +85,11 @@ pub struct PeerCall {
     pub request: PeerRequest,
     /// The client that the request is made for; `None` for a node's own work
     /// (docs/design/admission.md).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub tenant: Option<Tenant>,
     /// Whether a node may serve the request before its data directory is confirmed
-    /// (docs/design/membership.md#starting-without-a-majority). Set only with a `tenant`, because
-    /// fields have no names on the wire.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// (docs/design/membership.md#starting-without-a-majority).
+    #[serde(default)]
     pub is_relaxed: bool,
     /// Whether the request must stay behind an earlier write on the bulk stream. This field is not
     /// sent.
@@ -153,7 +152,7 @@ pub enum ReplicaRequest {
         /// The largest object that the sender has capacity for; `None` for any.
         bytes_max: Option<u32>,
         /// If set, the excerpt for this footprint stands in place of the object, also in digests.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default)]
         footprint: Option<Footprint>,
     },
     /// Read rows of one partition in order. Response: `Rows`, `Summaries` or `Ranges`. Only synced
@@ -196,7 +195,7 @@ pub enum ReplicaRequest {
         /// As in `client::OperateOnCopy`.
         offline: Option<Box<OfflineTerms>>,
         /// The totals of the counters in the read of `observed`, if the client has them.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default)]
         seen_totals: Option<Box<crate::object::SeenTotals>>,
     },
     /// Bind an operation, and apply nothing. Response: `Bound` or `Refused`. If no response comes,
@@ -218,7 +217,7 @@ pub enum ReplicaRequest {
         /// As in `client::OperateOnCopy`.
         offline: Option<Box<OfflineTerms>>,
         /// The totals of the counters in the read of `observed`, if the client has them.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default)]
         seen_totals: Option<Box<crate::object::SeenTotals>>,
     },
     /// A request for a watch. Response: `Watch`.

@@ -155,7 +155,7 @@ pub struct Root {
     pub is_walking: bool,
     /// Whether the replica has yet to get this partition from other regions, by itself or through a
     /// neighbor.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub is_behind: bool,
 }
 

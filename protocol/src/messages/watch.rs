@@ -113,7 +113,7 @@ pub enum WatchRequest {
         /// The id of the `Changes` request.
         watch_number: u64,
         /// The partition, if the request was `PartitionChanges`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default)]
         partition: Option<u16>,
     },
     /// Return an object and the position of its last change. Response: `Shown`.

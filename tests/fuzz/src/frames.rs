@@ -70,10 +70,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
     frames.iter().map(|(kind, body)| written(*kind, RequestId(1), body)[4..].to_vec()).collect()
 }
 
-/// Returns the bodies of one kind in the recorded session, which every later version must still
-/// read.
+/// Returns the bodies of one kind in the recorded session of the first release with this protocol
+/// version.
 pub(crate) fn recorded(kind: FrameKind) -> impl Iterator<Item = Vec<u8>> {
-    include_str!("../../wire/0.3.0.txt").lines().filter_map(move |line| {
+    include_str!("../../wire/0.4.0.txt").lines().filter_map(move |line| {
         let (_, hex) =
             line.rsplit_once(' ').filter(|(head, _)| head.contains(&format!(" {kind:?} ")))?;
         (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).ok()).collect()

@@ -13,6 +13,7 @@ mod code;
 mod layers;
 mod manifests;
 mod names;
+mod omissions;
 mod places;
 mod repository;
 mod shape;
@@ -88,6 +89,7 @@ fn check(file: &File<'_>) -> Vec<Finding> {
             names::file_is_named_for_a_noun,
             names::uses_the_fields_words,
             names::types_and_getters_are_plain,
+            omissions::only_listed_last_fields_are_omitted,
             layers::imports_point_downward,
             places::touches_the_machine_only_in_the_host,
             places::selects_in_one_place,

@@ -76,7 +76,7 @@ pub enum DataRequest {
         number: u32,
         /// Whether a crowded key refuses the write with `Crowded`. Otherwise it takes the write
         /// without its session, and each attempt can count.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        #[serde(default)]
         is_exact: bool,
     },
     /// Like `Propose`, for a write that its sender will not repeat. The node replaces an

@@ -50,7 +50,7 @@ pub struct Scan {
     #[serde(default)]
     pub to: Option<Bytes>,
     /// The regions that need a quorum; `None` for the keyspace's setting.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub level: Option<Level>,
 }
 

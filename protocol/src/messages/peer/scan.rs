@@ -96,7 +96,7 @@ pub struct PeerScan {
     #[serde(default)]
     pub summarize: Option<Summarize>,
     /// Only this collection and those below it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub subtree: Option<Bytes>,
 }
 

@@ -1,20 +1,22 @@
-//! Clients and nodes of earlier versions: this version understands what they send, and they
-//! understand its responses (docs/formats/evolution.md).
+//! Clients and nodes of other releases with this protocol version: this build understands what they
+//! send, and they understand its responses (docs/formats/evolution.md).
 //!
-//! Shape: each file in `tests/wire` has frames from real connections to a node of one version: all
-//! frames of a client's session, and samples of those between two nodes. A line is `client` or
-//! `node`, the kind of the frame, its request id, and its body in hex. A test sends the requests to
-//! a node of this version. Like a real client, it takes ids and contexts from the responses that it
-//! gets.
+//! Shape: `tests/wire` has two files for each such release. `VERSION.txt` has frames from real
+//! connections to a node: all frames of a client's session, and some of those between two nodes. A
+//! test sends the requests to a node of this build. Like a real client, it takes ids and contexts
+//! from the responses that it gets. `VERSION.samples` has every struct and variant of every message,
+//! with arbitrary content. In both files, a line is `client` or `node`, the kind of the frame, its
+//! request id, and its body in hex.
 //!
 //! To record this version, for example before a release:
 //! `ACCEPT_WIRE=1 cargo test --workspace --test e2e the_session_of_this_version_is_recorded`
 
 mod relay;
+mod samples;
 mod script;
 mod shape;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::fs;
 use std::path::PathBuf;
@@ -30,7 +32,8 @@ use shoal_protocol::peer::{PeerCall, PeerHello, PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 use shoal_server::tls::Role;
 
-use self::shape::{Learned, has_only_grown, variant};
+use self::samples::{Sample, samples_of};
+use self::shape::{Learned, has_only_grown, shortened_arrays, variant};
 use super::caller::{Caller, Lone, peer_hello};
 
 /// One line of a recording.
@@ -44,9 +47,14 @@ fn folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../wire")
 }
 
-/// Returns the recordings of all versions, by the names of their files.
+/// Returns the recorded sessions of all versions, by the names of their files.
 fn recordings() -> BTreeMap<String, Vec<Line>> {
+    files_with(SESSION)
+}
+
+fn files_with(extension: &str) -> BTreeMap<String, Vec<Line>> {
     let files = fs::read_dir(folder()).unwrap().map(|file| file.unwrap().path());
+    let files = files.filter(|path| path.extension().is_some_and(|found| found == extension));
     let read = |path: PathBuf| {
         let text = fs::read_to_string(&path).unwrap();
         (path.display().to_string(), text.lines().map(Line::parse).collect())
@@ -78,6 +86,10 @@ impl Line {
         out.push('\n');
     }
 
+    fn with_body(&self, body: Bytes) -> Self {
+        Self { frame: Frame { body, ..self.frame }, ..*self }
+    }
+
     /// Decodes the body and encodes it again.
     fn renewed(&self) -> Result<Bytes, CodecError> {
         fn again<T: serde::Serialize + serde::de::DeserializeOwned>(
@@ -100,11 +112,50 @@ impl Line {
     }
 }
 
+/// Returns the samples of all messages, each with the line of its `whole` bytes.
+fn all_samples() -> Vec<(Line, Sample)> {
+    let kinds = [
+        (true, FrameKind::Hello, samples_of::<ClientHello>()),
+        (true, FrameKind::Welcome, samples_of::<Welcome>()),
+        (true, FrameKind::Request, samples_of::<ClientCall>()),
+        (true, FrameKind::Response, samples_of::<Result<ClientResponse, RequestError>>()),
+        (true, FrameKind::Goodbye, samples_of::<RequestError>()),
+        (false, FrameKind::Hello, samples_of::<PeerHello>()),
+        (false, FrameKind::Request, samples_of::<PeerCall>()),
+        (false, FrameKind::Response, samples_of::<PeerResponse>()),
+    ];
+    let mut all = Vec::new();
+    for (is_client, kind, samples) in kinds {
+        for sample in samples {
+            let frame = Frame { kind, request: RequestId(0), body: sample.whole.clone().into() };
+            all.push((Line { is_client, frame }, sample));
+        }
+    }
+    all
+}
+
+/// A later release may add a last field to any struct. This version must skip it. And this version
+/// must send all of its own fields, or the new field would take the position of an
+/// omitted one.
+#[test]
+fn every_struct_of_every_message_can_get_a_new_last_field() {
+    let mut omitting = BTreeSet::new();
+    for (line, sample) in all_samples() {
+        let what = format!("{:?} {}", line.frame.kind, variant(&sample.whole));
+        let sent = line.renewed().unwrap_or_else(|error| panic!("{what}: {error}"));
+        assert_eq!(line.with_body(sample.grown.into()).renewed(), Ok(sent.clone()), "{what}");
+
+        let shortened = shortened_arrays(&sample.whole, &sent);
+        omitting.extend(shortened.iter().filter_map(|at| sample.structs.get(at)).cloned());
+    }
+    assert_eq!(omitting, BTreeSet::from(HASHED.map(str::to_owned)));
+}
+
 /// If this version writes the same message with the same fields at the same places, the earlier
 /// version can read it.
 #[test]
 fn messages_of_earlier_versions_are_read_and_have_only_grown() {
-    for (file, lines) in recordings() {
+    for (file, lines) in recordings().into_iter().chain(files_with(SAMPLES)) {
         for line in lines.iter().filter(|line| line.frame.kind != FrameKind::Gossip) {
             let Frame { kind, body, .. } = &line.frame;
             let what = format!("{file}: {kind:?} {}", variant(body));
@@ -204,18 +255,30 @@ async fn a_node_of_an_earlier_version_gets_responses_that_it_knows() {
 
 #[tokio::test]
 async fn the_session_of_this_version_is_recorded() {
-    let path = folder().join(concat!(env!("CARGO_PKG_VERSION"), ".txt"));
+    let path = |extension| folder().join(format!("{}.{extension}", env!("CARGO_PKG_VERSION")));
     if std::env::var_os("ACCEPT_WIRE").is_some() {
-        let mut text = String::new();
-        for line in script::record().await.iter() {
-            line.write(&mut text);
-        }
+        let samples = all_samples().into_iter();
+        let samples = samples.map(|(line, _)| line.with_body(line.renewed().unwrap())).collect();
         fs::create_dir_all(folder()).unwrap();
-        fs::write(&path, text).unwrap();
+        for (extension, lines) in [(SESSION, script::record().await), (SAMPLES, samples)] {
+            let mut text = String::new();
+            for line in lines {
+                line.write(&mut text);
+            }
+            fs::write(path(extension), text).unwrap();
+        }
     }
-    assert!(path.exists(), "ACCEPT_WIRE=1 records {}", path.display());
+    for path in [SESSION, SAMPLES].map(path) {
+        assert!(path.exists(), "ACCEPT_WIRE=1 records {}", path.display());
+    }
 }
 
+/// The extensions of the files in `tests/wire`.
+const SESSION: &str = "txt";
+const SAMPLES: &str = "samples";
+/// The structs in messages whose bytes are also hashed. They omit their last field at its default,
+/// and grow by other rules (docs/formats/evolution.md#bytes-that-must-be-equal-everywhere).
+const HASHED: [&str; 5] = ["Area", "Change::Patch", "KeyspaceSpec", "NodeRole", "ReplicationClass"];
 const KINDS: [FrameKind; 6] = [
     FrameKind::Hello,
     FrameKind::Welcome,

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quinn::ConnectionError;
 use shoal_client::Client;
-use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest};
+use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest, PROTOCOL_VERSIONS};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind};
@@ -98,11 +98,29 @@ async fn a_node_of_another_cluster_name_is_refused() {
 }
 
 #[tokio::test]
-async fn a_missing_common_protocol_version_is_reported() {
+async fn clients_nodes_and_gossip_of_another_protocol_version_are_refused_with_both_versions() {
     let node = Lone::start().await;
-    let mut caller = Caller::unauthenticated(node.address()).await;
-    caller.say(FrameKind::Hello, 0, &client_hello((900, 901))).await;
-    assert!(matches!(caller.goodbye().await, RequestError::Incompatible { .. }));
+    let role = || Some(Role::Node(UNKNOWN_NODE));
+    for other in [PROTOCOL_VERSIONS.0 - 1, PROTOCOL_VERSIONS.1 + 1] {
+        let versions = (other, other);
+        let hello = PeerHello { versions, ..peer_hello(node.cluster(), UNKNOWN_NODE) };
+        let mut client = Caller::unauthenticated(node.address()).await;
+        client.say(FrameKind::Hello, 0, &client_hello(versions)).await;
+        let mut peer = Caller::peer(node.address(), role()).await;
+        peer.say(FrameKind::Hello, 0, &hello).await;
+        let mut gossip = Caller::gossip(node.address(), role()).await;
+        gossip.say(FrameKind::Hello, 0, &hello).await;
+
+        for mut caller in [client, peer, gossip] {
+            let error = caller.goodbye().await;
+            let RequestError::Incompatible { reason } = error else { panic!("{error:?}") };
+            for named in [PROTOCOL_VERSIONS, versions] {
+                assert!(reason.contains(&format!("{named:?}")), "{reason}");
+            }
+        }
+    }
+    let status = node.server.status().await.unwrap();
+    assert_eq!(status.members.len(), 1, "{status:?}");
 }
 
 #[tokio::test]

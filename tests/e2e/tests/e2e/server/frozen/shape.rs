@@ -69,6 +69,34 @@ pub(super) fn has_only_grown(mut old: &[u8], mut new: &[u8]) -> bool {
     grown(&mut old, &mut new, 1)
 }
 
+/// Returns the offsets of those arrays in `whole` that have fewer items in `sent`. Both are
+/// encodings of one value.
+pub(super) fn shortened_arrays(whole: &[u8], mut sent: &[u8]) -> Vec<usize> {
+    // Pushes the number of bytes from each such array to the end.
+    fn compare(whole: &mut &[u8], sent: &mut &[u8], found: &mut Vec<usize>) {
+        let bytes_left = whole.len();
+        let values = |part| match part {
+            Part::Single(_) => 0,
+            Part::Array(items) => items,
+            Part::Map(pairs) => 2 * pairs,
+        };
+        let all = values(next(whole));
+        let kept = values(next(sent));
+        if kept < all {
+            found.push(bytes_left);
+        }
+        let common = all.min(kept);
+        for _ in 0..common {
+            compare(whole, sent, found);
+        }
+        skip(whole, all - common);
+        skip(sent, kept - common);
+    }
+    let mut found = Vec::new();
+    compare(&mut &whole[..], &mut sent, &mut found);
+    found.into_iter().map(|bytes_left| whole.len() - bytes_left).collect()
+}
+
 /// Returns the names of the first variant in a message and of those directly in it, such as
 /// `Ok.Got`.
 pub(super) fn variant(mut bytes: &[u8]) -> String {
