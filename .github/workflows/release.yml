@@ -12,7 +12,8 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v6
-        with: { persist-credentials: false }
+        # The upgrade test builds the previous release from its commit.
+        with: { persist-credentials: false, fetch-depth: 0 }
       - uses: ./.github/actions/prepare
       - name: Check that the tag names the version in Cargo.toml
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml

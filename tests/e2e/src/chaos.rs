@@ -19,6 +19,7 @@ mod bank;
 mod callers;
 pub mod history;
 mod servers;
+mod upgrade;
 mod workers;
 
 use std::collections::BTreeMap;
@@ -35,8 +36,8 @@ use shoal_sim::cluster::stage::{CONSISTENT, USUAL};
 use self::bank::Bank;
 use self::callers::SharedCalls;
 use self::servers::Servers;
+pub use self::upgrade::upgrade;
 use self::workers::{KEYSPACE, Work, Worker, read};
-use crate::programs::beside;
 
 /// The result of a chaos test.
 #[derive(Clone, Debug)]
@@ -55,10 +56,11 @@ pub const ROUNDS_LEAST: usize = Fault::ALL.len();
 /// Starts a cluster of `program`, runs this number of rounds with faults, and checks the responses
 /// of all clients.
 pub async fn play(seed: u64, rounds: usize, program: &Path) -> Report {
-    let servers = Servers::start(NODES_COUNT, program).await;
+    let mut servers = Servers::start(NODES_COUNT, program).await;
     let (interval, calls_per_round) =
         if rounds > ROUNDS_LEAST { (1, BANK_CALLS_PER_ROUND) } else { (BANK_INTERVAL, 0) };
-    live_through(seed, servers, interval, async |dice, servers, probes, work, bank| {
+    let work = Work::default();
+    live_through(seed, &mut servers, work, interval, async |dice, servers, probes, work, bank| {
         let mut storm = Storm::new(dice.number(), &Fault::ALL, NODES_COUNT);
         for round in 1..=rounds {
             let Round { first, second, lasting } = storm.round();
@@ -77,30 +79,12 @@ pub async fn play(seed: u64, rounds: usize, program: &Path) -> Report {
     .await
 }
 
-/// Starts a cluster with another version of the program, upgrades it to the version of this build,
-/// goes back, and upgrades it again, one node after the other. Checks the responses of all clients.
-pub async fn upgrade(seed: u64, from: &Path) -> Report {
-    let own = beside("shoal");
-    let servers = Servers::start(UPGRADED_NODES_COUNT, from).await;
-    live_through(seed, servers, BANK_INTERVAL, async |_, servers, probes, work, _| {
-        for program in [&own, from, &own] {
-            for node in 0..UPGRADED_NODES_COUNT {
-                println!("node{node} is replaced by {}", program.display());
-                servers.stop(node).await;
-                work.operations(OPERATIONS_WITHOUT_A_NODE).await;
-                servers.install(node, program);
-                servers.start_again(node);
-                until_whole(probes, work).await;
-            }
-        }
-    })
-    .await
-}
-
-/// Runs clients while `events` happen to the cluster, and checks the responses.
+/// Runs clients while `events` happen to the cluster, and checks the responses. `work` may have
+/// earlier writes.
 async fn live_through(
     seed: u64,
-    mut servers: Servers,
+    servers: &mut Servers,
+    work: Work,
     bank_interval: u64,
     events: impl AsyncFnOnce(&mut Dice, &mut Servers, &[Client], &Work, &Bank),
 ) -> Report {
@@ -113,7 +97,6 @@ async fn live_through(
         callers.push((servers.client(Client::builder()).await, dice.number()));
     }
 
-    let work = Work::default();
     let mut workers = Vec::new();
     for number in 0..WORKERS_COUNT {
         let builder = Client::builder();
@@ -124,7 +107,7 @@ async fn live_through(
     let probes = join_all((0..servers.count()).map(|node| servers.client_of(node))).await;
     let bank = Bank::new();
     let happen = async {
-        events(&mut dice, &mut servers, &probes, &work, &bank).await;
+        events(&mut dice, servers, &probes, &work, &bank).await;
         work.end();
     };
     let shared = SharedCalls::new();
@@ -202,8 +185,6 @@ impl fmt::Display for Report {
 
 /// Each key is on three of the nodes, so one of them is left even if two nodes fail.
 const NODES_COUNT: usize = 5;
-/// The smallest cluster in which each key has a quorum while one node is replaced.
-const UPGRADED_NODES_COUNT: usize = 3;
 /// Number of clients. Every third one works without a session.
 const WORKERS_COUNT: usize = 6;
 /// Number of clients that write conditionally.
@@ -215,5 +196,4 @@ const BANK_INTERVAL: u64 = 50;
 /// round, on average.
 const BANK_CALLS_PER_ROUND: usize = 70;
 const OPERATIONS_BETWEEN_LOOKS: u64 = 10;
-const OPERATIONS_WITHOUT_A_NODE: u64 = 100;
 const SPEC: KeyspaceSpec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL };

@@ -25,7 +25,8 @@ struct Arguments {
     /// Run the nodes with this `shoal` program, instead of that of this build.
     #[arg(long, conflicts_with = "upgrade_from")]
     program: Option<PathBuf>,
-    /// Instead of faults, upgrade from this `shoal` program, go back, and upgrade again.
+    /// Instead of faults, upgrade from this `shoal` program, and go back. The nodes are replaced
+    /// one by one if both programs speak the same protocol; otherwise all of them stop.
     #[arg(long)]
     upgrade_from: Option<PathBuf>,
     /// Write the history of the transactions to this file, for tests/porcupine. With more rounds

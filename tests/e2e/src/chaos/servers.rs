@@ -118,6 +118,41 @@ impl Servers {
         program.clone_into(&mut self.programs[node]);
     }
 
+    /// Deletes the data of a node that does not run.
+    pub(super) fn wipe(&self, node: usize) {
+        fs::remove_dir_all(self.directory.path().join(format!("node{node}"))).unwrap();
+    }
+
+    pub(super) fn address(&self, node: usize) -> SocketAddr {
+        self.addresses[node]
+    }
+
+    /// Returns what all processes of a node have logged.
+    pub(super) fn log(&self, node: usize) -> String {
+        fs::read_to_string(self.directory.path().join(format!("node{node}.log"))).unwrap()
+    }
+
+    /// Runs a command of `program` as the operator. Returns its output, or its error output if it
+    /// has failed.
+    pub(super) async fn try_run(
+        &self,
+        program: &Path,
+        arguments: &[&str],
+    ) -> Result<String, String> {
+        let mut command = command(program, &self.directory);
+        command.env("SHOAL_URL", self.url.to_string()).env("SHOAL_SECRET_FILE", "secret");
+        let done = command.args(arguments).output().await.unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        if done.status.success() { Ok(text(done.stdout)) } else { Err(text(done.stderr)) }
+    }
+
+    /// Runs a command that must succeed, and returns its output.
+    pub(super) async fn run(&self, program: &Path, arguments: &[&str]) -> String {
+        let patient = [&["--timeout", "60"], arguments].concat();
+        let done = self.try_run(program, &patient).await;
+        done.unwrap_or_else(|error| panic!("{arguments:?}: {error}"))
+    }
+
     /// Causes a fault, which lasts until `heal`.
     pub(super) async fn inject(&mut self, node: usize, fault: Fault) {
         match fault {
@@ -129,7 +164,7 @@ impl Servers {
             }
             Fault::Wipe => {
                 self.processes[node].kill().await.unwrap();
-                fs::remove_dir_all(self.directory.path().join(format!("node{node}"))).unwrap();
+                self.wipe(node);
                 self.start_again(node);
             }
         }

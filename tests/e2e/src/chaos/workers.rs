@@ -254,7 +254,7 @@ pub(super) async fn read(
 /// The keyspace that all clients use.
 pub(super) const KEYSPACE: &str = "app";
 /// The key of each register, set and counter. Each of them has its own collection.
-const KEY: &str = "all";
+pub(super) const KEY: &str = "all";
 /// Number of operations after which the clients go on to new places, one of each kind.
 const OPERATIONS_PER_PLACE: u64 = 200;
 /// Exit codes of docs/reference/errors.md.
