@@ -1,5 +1,5 @@
-// Prints a browser's store with unsent writes, for tests/fixtures/make-killed. The client is the one
-// that the node at the given URL serves. `fixtures.test.mjs` opens the result.
+// Prints a browser's store with unsent writes, for tests/fixtures/make-killed. The client is the
+// one that the node at the given URL serves. `fixtures.test.mjs` opens the result.
 
 import { rmSync } from 'node:fs';
 import { browser, tab, until } from './cluster.mjs';

@@ -4,9 +4,9 @@
 //! Shape: `tests/wire` has two files for each such release. `VERSION.txt` has frames from real
 //! connections to a node: all frames of a client's session, and some of those between two nodes. A
 //! test sends the requests to a node of this build. Like a real client, it takes ids and contexts
-//! from the responses that it gets. `VERSION.samples` has every struct and variant of every message,
-//! with arbitrary content. In both files, a line is `client` or `node`, the kind of the frame, its
-//! request id, and its body in hex.
+//! from the responses that it gets. `VERSION.samples` has every struct and variant of every
+//! message, with arbitrary content. In both files, a line is `client` or `node`, the kind of the
+//! frame, its request id, and its body in hex.
 //!
 //! To record this version, for example before a release:
 //! `ACCEPT_WIRE=1 cargo test --workspace --test e2e the_session_of_this_version_is_recorded`

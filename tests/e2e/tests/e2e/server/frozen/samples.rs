@@ -5,8 +5,8 @@
 //! An enum, an option and a list are *choices*. A sample takes the first alternative of each: the
 //! first variant, `None`, or no items. When a type of choice is met for the first time, a further
 //! sample is planned for each of its other alternatives.
-//! The sampler writes the bytes of each sample twice: as they are, and as a later version would send
-//! them, with a further last field in every struct.
+//! The sampler writes the bytes of each sample twice: as they are, and as a later version would
+//! send them, with a further last field in every struct.
 
 use std::any::type_name;
 use std::collections::{BTreeMap, BTreeSet};
