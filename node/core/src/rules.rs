@@ -201,6 +201,10 @@ pub enum Rule {
     PageWaitsForAllLists,
     /// A cursor tells apart the rows with equal terms.
     CursorHasKey,
+    /// A count or an aggregate goes in the order of keys, whichever index serves it.
+    CountsGoByKey,
+    /// An index serves a count only if one response covers all entries that a row can have.
+    CountsListEntriesAtOnce,
     /// A write under an index of merged values ends with a read that repairs its replicas.
     WritesEndWithRepair,
     /// An index lists merged values only after anti-entropy has repaired the earlier writes.
@@ -368,7 +372,7 @@ impl Rule {
     ];
 
     /// The rules of queries.
-    pub const QUERIES: [Self; 15] = [
+    pub const QUERIES: [Self; 17] = [
         Self::QuorumNamesKeys,
         Self::CaughtUpNamesKeys,
         Self::NamedKeysAreRead,
@@ -377,6 +381,8 @@ impl Rule {
         Self::OwnPositionOnly,
         Self::PageWaitsForAllLists,
         Self::CursorHasKey,
+        Self::CountsGoByKey,
+        Self::CountsListEntriesAtOnce,
         Self::EachPartitionHasQuorum,
         Self::QuorumOfNodesListsEachPartition,
         Self::RangesAreCompared,

@@ -348,7 +348,7 @@ impl ScanPages {
 
     /// Returns what follows if the page has all its rows, or has done all the work that it may do.
     fn limit_reached(&self, bytes_max: usize) -> Option<Halt> {
-        if self.walk.lacks_wild_keys() || self.reads.wild_count() > WILD_COUNT_MAX {
+        if self.walk.may_lack_keys() || self.reads.wild_count() > WILD_COUNT_MAX {
             return Some(Halt::NextPlan);
         }
         let is_spent = self.work.is_spent(bytes_max);
@@ -394,12 +394,7 @@ impl ScanPages {
     }
 
     fn examiner<'a, 'b>(&'a mut self, cx: &'a mut OpContext<'b>) -> Examiner<'a, 'b> {
-        Examiner {
-            cx,
-            selection: &self.selection,
-            by_key: self.walk.plan.by_key,
-            work: &mut self.work,
-        }
+        Examiner { cx, selection: &self.selection, work: &mut self.work }
     }
 
     /// Decides on the next row of the walk, or queues its read.

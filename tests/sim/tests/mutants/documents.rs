@@ -24,6 +24,11 @@ fn a_missing_row_is_seen() {
 }
 
 #[test]
+fn a_row_that_is_counted_twice_or_never_is_seen() {
+    is_seen(Mutant::Breaks(Rule::CountsGoByKey), "the count is");
+}
+
+#[test]
 fn a_row_out_of_order_is_seen() {
     is_seen(Mutant::Breaks(Rule::OwnPositionOnly), "out of order");
 }

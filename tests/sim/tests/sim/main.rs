@@ -12,6 +12,7 @@ mod backups;
 mod browsers;
 mod clocks;
 mod conditional;
+mod counts;
 mod crowds;
 mod damage;
 mod gc;

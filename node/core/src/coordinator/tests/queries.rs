@@ -16,6 +16,7 @@ use shoal_protocol::peer::{
 use shoal_protocol::query::{FieldPath, IndexTerms, QueryForm};
 
 use super::*;
+use crate::rules::Rule;
 
 /// A coordinator with three replicas, which are equal except for `missed`.
 struct Cluster {
@@ -35,6 +36,8 @@ struct Cluster {
     missed: BTreeSet<(u64, Bytes)>,
     /// A replica, and a partition whose lookups it refuses.
     quarantined: Vec<(u64, u16)>,
+    /// A write that happens when replicas have served their first requests.
+    after_first_round: Option<fn(&mut Self)>,
     /// Bytes of all responses for the last page, and of those from other nodes.
     moved_bytes: usize,
     remote_bytes: usize,
@@ -69,6 +72,7 @@ impl Cluster {
             silent,
             missed: BTreeSet::new(),
             quarantined: Vec::new(),
+            after_first_round: None,
             remote_bytes: 0,
             requests_count: 0,
             lookups_count: 0,
@@ -174,6 +178,9 @@ impl Cluster {
             }
             if !responses.is_empty() {
                 self.rounds_count += 1;
+                if let Some(write) = self.after_first_round.take() {
+                    write(self);
+                }
             } else if let Some(response) = self.scene.response.take() {
                 let ClientResponse::Page(page) = response? else { panic!("no page") };
                 return Ok(page);
@@ -376,6 +383,37 @@ fn too_many_rows_to_sort_need_an_index_but_can_be_counted() {
     assert_eq!(cluster.page(&by_date), needs("shoal index list app", true));
     cluster.building = vec![1];
     assert_eq!(cluster.page(&by_date).unwrap().count, 20);
+}
+
+#[test]
+fn a_count_probes_an_index_only_if_one_response_has_all_its_entries() {
+    let count = |orders_count| {
+        let mut cluster = Cluster::with_orders(orders_count);
+        cluster.index("date", false);
+        // The first order has the last entry, and gets the first one.
+        cluster.after_first_round = Some(|cluster| {
+            cluster.put("c", 0, r#"{"date":1}"#.into());
+            cluster.entries.clear();
+            cluster.scene.indexes.clear();
+            cluster.index("date", false);
+        });
+        let pages = cluster.pages(find(r#"{"where":{"date":{"gt":0}},"count":true,"limit":999}"#));
+        (pages.iter().map(|page| page.count).sum::<u32>(), pages[0].index.is_some())
+    };
+
+    // A response of this cluster has 128 entries.
+    assert_eq!([count(100), count(200)], [(100, true), (200, false)]);
+    Rule::break_only(Some(Rule::CountsListEntriesAtOnce));
+    assert_eq!(count(200), (199, true));
+}
+
+#[test]
+fn a_count_refuses_the_cursor_of_a_sorted_query() {
+    let mut cluster = Cluster::with_orders(30);
+    let mut rest = find(r#"{"order":"date"}"#);
+    rest.scan.cursor = cluster.page(&rest).unwrap().cursor;
+    rest.count = true;
+    assert_eq!(cluster.page(&rest).unwrap_err().code(), "bad_request");
 }
 
 #[test]

@@ -72,8 +72,6 @@ pub(super) struct PageWork {
 pub(super) struct Examiner<'a, 'b> {
     pub(super) cx: &'a mut OpContext<'b>,
     pub(super) selection: &'a Selection,
-    /// Whether the result is in the order of keys, and not of a field.
-    pub(super) by_key: bool,
     pub(super) work: &'a mut PageWork,
 }
 
@@ -178,7 +176,7 @@ impl Examiner<'_, '_> {
     pub(super) fn locate(&self, named_at: Position, mut found: RowMatch) -> Verdict {
         let mut position = named_at;
         let term = std::mem::take(&mut found.term);
-        if self.by_key {
+        if self.selection.is_by_key() {
             position.entry.term = Bytes::new();
         } else if !Rule::OwnPositionOnly.is_broken() || position.entry.term.is_empty() {
             position.entry.term = term;

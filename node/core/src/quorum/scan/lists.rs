@@ -126,7 +126,7 @@ impl QueryPlan {
             let mut prefix = prefix.clone();
             let (mut from, mut to) = bounds(selection, access, terms);
             // In the order of keys each range has one term, which the replicas leave out.
-            if self.by_key && self.is_ordered {
+            if selection.is_by_key() && self.is_ordered {
                 prefix = [&prefix[..], &terms.from[..]].concat().into();
                 for bound in [&mut from, &mut to] {
                     bound.term = bound.term.slice(terms.from.len()..);

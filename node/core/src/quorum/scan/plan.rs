@@ -2,6 +2,12 @@
 //!
 //! There are no statistics. To learn whether an index is selective, a plan *probes* it: it lists
 //! the entries before it reads any row, and gives way to the next plan if they are too many.
+//!
+//! A count or an aggregate must pass each row once, also while the row's indexed field is written.
+//! Such a write moves the row's entry, perhaps behind the walk, but never its key. So counts go by
+//! key, and an index serves them only if one response of a replica covers all entries that a row
+//! can have: the entries come in the order of keys, or a probe gets all of them at once.
+//!
 //! Source: docs/design/queries.md#plans.
 //! Invariants: all plans give the same rows. No plan lists entries of collections that the client
 //! may not read.
@@ -17,14 +23,13 @@ use shoal_protocol::query::{FieldPath, Query, TermKey, TermRange};
 use super::EXAMINED_ROWS_MAX;
 use super::selection::Selection;
 use crate::quorum::ClusterView;
+use crate::rules::Rule;
 
 /// One way to find the rows of a page.
 #[derive(Clone, Debug)]
 pub(super) struct QueryPlan {
     /// The walk reads the union of these. Without any, it reads the rows themselves.
     pub(super) indexes: Vec<IndexAccess>,
-    /// Whether the result is in the order of keys, and not of a field.
-    pub(super) by_key: bool,
     /// Whether the walk has the order of the result.
     pub(super) is_ordered: bool,
     /// The most entries, if the plan is a probe.
@@ -46,11 +51,7 @@ pub(super) struct IndexAccess {
 impl QueryPlan {
     /// Returns the plan that needs no index.
     pub(super) fn by_rows(selection: &Selection) -> Self {
-        // A count can choose its order, until its cursor has one.
-        let may_choose = selection.is_count
-            && selection.after.as_ref().is_none_or(|after| after.entry.term.is_empty());
-        let by_key = may_choose || selection.query.order_path().is_none();
-        Self { indexes: Vec::new(), by_key, is_ordered: by_key, probe_max: None }
+        Self { indexes: Vec::new(), is_ordered: selection.is_by_key(), probe_max: None }
     }
 
     /// Returns the plans that use an index.
@@ -77,7 +78,7 @@ impl QueryPlan {
         // The `full` plans are those that need no selective index. One that must sort all its rows
         // is worth trying only if the plan without an index would have to sort, too.
         let probe = |plan: &Self, count| Self { probe_max: Some(count), ..plan.clone() };
-        let must_sort = !Self::by_rows(selection).is_ordered;
+        let must_sort = !selection.is_by_key();
         let full = |plan: &Self| {
             if plan.is_ordered {
                 Some(plan.clone())
@@ -108,21 +109,22 @@ impl QueryPlan {
     /// Returns the plan for one index; `None` if it serves neither a condition nor the order.
     fn by_index(selection: &Selection, index: &Index) -> Option<Self> {
         let access = IndexAccess::of(&selection.query, index)?;
-        let has_order = access.is_sorted_by(selection.query.order_path());
-        let by_key = Self::by_rows(selection).by_key && !(has_order && selection.after.is_none());
-        let is_ordered = if by_key { access.has_single_terms() } else { has_order };
-        Some(Self { indexes: vec![access], by_key, is_ordered, probe_max: None })
+        let is_ordered = if selection.is_by_key() {
+            access.has_single_terms()
+        } else {
+            access.is_sorted_by(selection.query.order_path())
+        };
+        Some(Self { indexes: vec![access], is_ordered, probe_max: None })
     }
 
     /// Returns the union of an index for each branch of `or`; `None` if a branch has none.
     fn by_branches(selection: &Selection, usable: &[&Index]) -> Option<Self> {
         let order = selection.query.order_path();
-        let by_key = Self::by_rows(selection).by_key;
-        let mut plan = Self { indexes: Vec::new(), by_key, is_ordered: true, probe_max: None };
+        let mut plan = Self { indexes: Vec::new(), is_ordered: true, probe_max: None };
         for (own, branch) in selection.query.or.iter().zip(selection.query.branches()) {
             let tests = |path: &FieldPath| own.iter().any(|each| each.path == *path);
             let is_ordered = |access: &IndexAccess| {
-                if by_key {
+                if selection.is_by_key() {
                     return access.has_single_terms();
                 }
                 // If the branch tests an array that also gives the order, the element that meets
@@ -147,7 +149,18 @@ impl QueryPlan {
                 None => plan.indexes.push(best),
             }
         }
+
+        // Each index is a list of its own. A row that changes its branch could leave one list before
+        // that is read, and enter the other one afterwards.
+        if plan.indexes.len() > 1 && needs_entries_at_once(selection) {
+            return None;
+        }
         plan.has_index().then_some(plan)
+    }
+
+    /// Returns whether the plan fails unless each replica sends its whole list in one response.
+    pub(super) fn needs_whole_lists(&self, selection: &Selection) -> bool {
+        self.probe_max.is_some() && needs_entries_at_once(selection)
     }
 
     pub(super) const fn has_index(&self) -> bool {
@@ -231,6 +244,11 @@ impl IndexAccess {
     fn has_condition(&self) -> bool {
         self.fields_count > 1 || self.ranges != [TermRange::ALL]
     }
+}
+
+/// Returns whether one response of a replica must cover all entries that a row can have.
+fn needs_entries_at_once(selection: &Selection) -> bool {
+    selection.is_count && !Rule::CountsListEntriesAtOnce.is_broken()
 }
 
 /// Returns whether an index has entries for the whole scope, and names only rows that the client

@@ -118,6 +118,12 @@ impl Selection {
         Ok(selection)
     }
 
+    /// Returns whether the result is in the order of keys, and not of a field. A count always is,
+    /// because no write moves a row in that order.
+    pub(super) fn is_by_key(&self) -> bool {
+        (self.is_count && !Rule::CountsGoByKey.is_broken()) || self.query.order_path().is_none()
+    }
+
     /// Returns the replica sets that are read.
     pub(super) fn scope(&self) -> Scope {
         Scope::of(&self.info, self.scan.level)
@@ -167,11 +173,10 @@ impl Selection {
         if term.len() > TERM_KEY_BYTES_MAX {
             return Err(bad("the cursor is damaged; start again without it"));
         }
-        let own = self.order_text();
-        let fits = if term.is_empty() {
-            own.is_none() || self.is_count
+        let fits = if self.is_by_key() {
+            term.is_empty()
         } else {
-            own.is_some() && order == own
+            !term.is_empty() && order == self.order_text()
         };
         if !fits {
             return Err(bad(

@@ -77,7 +77,7 @@ struct Progress {
     exempt_count: usize,
     exempt_bytes: usize,
     unmerged_bytes: usize,
-    lacks_wild_keys: bool,
+    may_lack_keys: bool,
     /// The error of a list that cannot reach its quorum.
     shortage: Option<RequestError>,
     grouping: Grouping,
@@ -404,6 +404,8 @@ impl ListWalk {
         let rows =
             1 + (2 * copies_count * wanted).div_ceil(self.lists.len()) + 3 * list.taken_count;
         let rows = list.comparison.gap().map_or(rows, |gap| gap.rows_max.min(rows));
+        // A list that gets no second request may have all the entries.
+        let rows = if self.plan.needs_whole_lists(selection) { wanted } else { rows };
         let pool = cx.response_bytes_max as u64 / 2;
         // One pool of bytes is divided evenly, and a second one by what each list has given.
         let earned = pool * list.taken_bytes as u64 / pool.max(self.progress.taken_bytes as u64);
@@ -456,7 +458,8 @@ impl ListWalk {
             if let PeerResponse::Entries(page) = &mut response
                 && !(Rule::WildKeysEveryResponse.is_broken() && feed.received_count > 0)
             {
-                self.progress.lacks_wild_keys |= page.wild.is_none();
+                let is_split = !page.finished && self.plan.needs_whole_lists(selection);
+                self.progress.may_lack_keys |= is_split || page.wild.is_none();
                 wild.extend(page.wild.take().unwrap_or_default());
             }
             if response == PeerResponse::Refused(Refusal::UnknownView) {
@@ -552,9 +555,10 @@ impl ListWalk {
         self.plan.probe_max.is_some() && !self.progress.has_ended
     }
 
-    /// Returns whether a replica has more wild keys than it can name.
-    pub(super) const fn lacks_wild_keys(&self) -> bool {
-        self.progress.lacks_wild_keys
+    /// Returns whether a replica has more wild keys than it can name, or more entries than one
+    /// response has, if the plan needs them at once.
+    pub(super) const fn may_lack_keys(&self) -> bool {
+        self.progress.may_lack_keys
     }
 
     pub(super) const fn taken_count(&self) -> usize {

@@ -3,8 +3,9 @@
 //!
 //! Rules: each row is a *reading* of its document (one of the states that `ledger` allows a quorum
 //! read to show), and matches. Positions ascend. A document that matches in all readings, by the
-//! same write, comes exactly once. The check ignores indexes, because they must not change the
-//! rows.
+//! same write, comes exactly once. A count takes each document at most once, and must take it if
+//! it matches in all readings, by whichever writes. The check ignores indexes, because they must
+//! not change the rows.
 //! Source: docs/design/queries.md.
 
 use std::collections::BTreeSet;
@@ -182,20 +183,22 @@ impl Search {
             let terms: BTreeSet<_> =
                 readings.iter().map(|reading| self.filter.term(reading.as_ref()?)).collect();
             let present: Vec<&Reading> = readings.iter().flatten().collect();
-            most += if readings.is_empty() {
+            let positions_count = if readings.is_empty() {
                 document.writes.len()
             } else {
                 terms.iter().flatten().count()
             };
-            let is_sure =
-                terms.len() == 1 && !terms.contains(&None) && self.filter.has_same_write(&present);
+            most += if self.counts { positions_count.min(1) } else { positions_count };
+            let always_matches = !terms.is_empty() && !terms.contains(&None);
+            let is_sure = always_matches
+                && (self.counts || (terms.len() == 1 && self.filter.has_same_write(&present)));
             totals = totals.filter(|_| !readings.is_empty());
             if let Some((path, bounds)) = &mut totals {
                 let matching = present.iter().filter(|reading| self.filter.term(reading).is_some());
                 let mut choices: Vec<_> =
                     matching.flat_map(|reading| shown_terms(reading, path)).collect();
                 choices.extend((!is_sure).then(Vec::new));
-                for _ in terms.iter().flatten() {
+                if positions_count > 0 {
                     bounds.add(&choices);
                 }
             }
