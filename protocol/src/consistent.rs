@@ -3,5 +3,6 @@
 
 pub mod conditional;
 pub mod group;
+pub mod patch_rules;
 pub mod transaction;
 pub(crate) mod versioned;

@@ -154,7 +154,7 @@ impl Patch {
     /// The patch or the filter is invalid.
     pub fn into_change(self, filter: &Filter, condition: Condition) -> Result<Change, Error> {
         let patch = ValuePatch::encode_parts(&self.checked()?);
-        Ok(Change::Patch { patch, filter: filter.where_json()?, condition, parents: None })
+        Ok(Change::Patch { patch, filter: filter.where_json()?, condition, rules: None })
     }
 
     fn checked(self) -> Result<object::Patch, Error> {

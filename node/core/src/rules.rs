@@ -149,6 +149,10 @@ pub enum Rule {
     UnlistedFieldsStay,
     /// A write under `fields=` leaves each required field.
     RequiredFieldsStay,
+    /// A patch under `fields=` creates no consistent key without its required fields.
+    PatchesCreateRequiredFields,
+    /// A write under `fields=` grows no field beyond its `max_bytes`.
+    FieldsStayWithinMaxBytes,
     /// A key under `keys={time}` is at most a minute ahead of the node.
     KeysHaveNoFutureTime,
     /// A user that was removed from an open group cannot join it.

@@ -97,7 +97,7 @@ impl Args {
             return self.patch(merge).into_change(filter, condition);
         }
         let patch = shoal_client::value::json(merge)?;
-        Ok(Change::Patch { patch, filter: filter.where_json()?, condition, parents: None })
+        Ok(Change::Patch { patch, filter: filter.where_json()?, condition, rules: None })
     }
 
     fn patch(&self, merge: &RawValue) -> Patch {

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::check::{AccessCheck, ExplainedVerdict};
-pub(crate) use self::fields::{FieldEntry, FieldRule, check_compact, check_summable, measure};
+pub(crate) use self::fields::{FieldEntry, FieldRule, check_compact, check_summable};
 pub use self::fields::{FieldSet, WriteOrigin};
 pub use self::file::{AnonymousLimits, Issuer, PolicyFile};
 pub use self::identity::{Claims, User};

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::conditional::{Change, Condition};
+use crate::consistent::patch_rules::PatchRules;
 use crate::document::ValuePatch;
 use crate::error::RequestError;
 use crate::object::{Path, TrialWrite};
@@ -135,6 +136,16 @@ pub enum WriteRefusal {
         /// What the policy demands.
         rule: String,
     },
+    /// With what it has already, the field would exceed its `max_bytes`.
+    #[error(
+        "this role cannot grow the field `{field}` beyond {max_bytes} bytes; remove a part of it first"
+    )]
+    Grows {
+        /// Its path.
+        field: String,
+        /// Its limit.
+        max_bytes: u64,
+    },
     /// White space would be stored, beyond the limits of the fields.
     #[error("this role can only write compact JSON; remove the white space outside of strings")]
     Padded,
@@ -183,7 +194,9 @@ impl Restriction {
         match self {
             Self::Delete => trial.check_delete(),
             Self::Fields(fields) => {
-                trial.check_fields(fields).and_then(|()| trial.check_expiries())
+                trial.check_fields(fields)?;
+                trial.check_expiries()?;
+                trial.check_growth(fields)
             }
             Self::File { rule, key } => {
                 trial.check_create()?;
@@ -202,8 +215,8 @@ impl Restriction {
         }
     }
 
-    /// Checks a change of a consistent key that arrives at `wall`. A patch gets the `parents` of a
-    /// grant that allows it.
+    /// Checks a change of a consistent key that arrives at `wall`. A patch gets the rules of the
+    /// grants that allow it, which its proposer checks against the stored value.
     ///
     /// # Errors
     /// As for `check_any`.
@@ -215,15 +228,16 @@ impl Restriction {
     ) -> Result<(), RequestError> {
         let allowing = all.iter().filter_map(|one| match one {
             Self::Fields(fields) => {
-                one.check_change(change, spec, wall).is_ok().then(|| fields.parents())
+                one.check_change(change, spec, wall).is_ok().then(|| fields.patch_rules())
             }
             Self::Create(_) | Self::Insert(_) | Self::File { .. } | Self::Delete => None,
         });
-        let Some(fewest) = allowing.min_by_key(String::len) else {
+        let allowing: Box<[PatchRules]> = allowing.collect();
+        if allowing.is_empty() {
             return Self::check_any(all, |one| one.check_change(change, spec, wall));
-        };
-        if let Change::Patch { parents, .. } = change {
-            *parents = Some(fewest.into());
+        }
+        if let Change::Patch { rules, .. } = change {
+            *rules = Some(allowing);
         }
         Ok(())
     }

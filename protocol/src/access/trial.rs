@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 
 use crate::access::{WriteRefusal, is_default_expiry};
 use crate::causality::Context;
+use crate::consistent::patch_rules::{FieldLimit, measure};
+use crate::document::Document;
 use crate::json;
 use crate::object::body::Body;
 use crate::object::element_json;
@@ -22,9 +24,7 @@ use crate::object::keyed::Keyed;
 use crate::object::projection::shown_entries;
 use crate::object::{Conflict, MARKER_FIELD, Object, Path, TypeTag, Value, View, merge};
 use crate::placement::keyspace::KeyspaceSpec;
-use crate::policy::{
-    FieldEntry, FieldRule, FieldSet, FileRule, check_compact, check_summable, measure,
-};
+use crate::policy::{FieldEntry, FieldRule, FieldSet, FileRule, check_compact, check_summable};
 use crate::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 
 /// A delta that was merged into a copy of its key, for `Restriction::check`.
@@ -123,6 +123,21 @@ impl<'a> TrialWrite<'a> {
             verdict => verdict?,
         }
         fields.required_paths().iter().try_for_each(|path| self.check_required(path))
+    }
+
+    /// Checks that the write grows no field beyond its `max_bytes`, as a read would show it.
+    pub(crate) fn check_growth(&self, fields: &FieldSet) -> Result<(), WriteRefusal> {
+        let limits = fields.limits();
+        if limits.is_empty() {
+            return Ok(());
+        }
+        let [before, after] = [self.before, &self.after].map(|object| {
+            Document::of(&self.view(object)).map(|document| document.json).unwrap_or_default()
+        });
+        FieldLimit::first_exceeded(&limits, &before, &after).map_or(Ok(()), |limit| {
+            let field = WriteRefusal::name(&limit.path);
+            Err(WriteRefusal::Grows { field, max_bytes: limit.max_bytes })
+        })
     }
 
     /// Checks that a new document brings a required field, and that a patch leaves it.

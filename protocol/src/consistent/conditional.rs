@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::address::Place;
 pub use crate::base::version::{IdempotencyKey, Stamp, Version};
 use crate::codec;
+use crate::consistent::patch_rules::PatchRules;
 use crate::distance::Distance;
 use crate::document::ValuePatch;
 use crate::error::RequestError;
@@ -106,11 +107,10 @@ pub enum Change {
         filter: Option<String>,
         /// What else must be true of the key.
         condition: Condition,
-        /// Clients send `None`. Under `fields=`, the coordinator sets the parents of the listed
-        /// fields, such as `{"place":{}}`. The patch is then refused if it would end a lease, or
-        /// replace a value or a parent that is no object.
+        /// Clients send `None`. Under `fields=`, the coordinator sets the rules of each grant that
+        /// allows the patch. The patch is then refused if it would end a lease, or meets none.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        parents: Option<Box<str>>,
+        rules: Option<Box<[PatchRules]>>,
     },
     /// Change a row of the keyspace `access`. It names its caller, so clients send a `GroupRequest`
     /// instead.
@@ -247,7 +247,7 @@ impl ConditionalWrite {
     }
 
     /// Returns a hash that tells this write from another one with the same idempotency key. It
-    /// leaves out the time of expiry and the `parents`, which may be recomputed for each
+    /// leaves out the time of expiry and the `rules`, which may be recomputed for each
     /// repetition.
     #[must_use]
     pub fn digest(&self) -> u32 {
@@ -255,8 +255,8 @@ impl ConditionalWrite {
         if let Change::Put { value, .. } | Change::Patch { patch: value, .. } = &mut change {
             value.expires_at = None;
         }
-        if let Change::Patch { parents, .. } = &mut change {
-            *parents = None;
+        if let Change::Patch { rules, .. } = &mut change {
+            *rules = None;
         }
         let [a, b, c, d, ..] = *blake3::hash(&codec::encode(&(&change, self.fence))).as_bytes();
         u32::from_le_bytes([a, b, c, d])
@@ -289,9 +289,12 @@ impl Change {
         }
         let filter_bytes =
             if let Self::Patch { filter: Some(filter), .. } = self { filter.len() } else { 0 };
-        let parents_bytes =
-            if let Self::Patch { parents: Some(parents), .. } = self { parents.len() } else { 0 };
-        self.value().map_or(0, |value| value.bytes.len()) + filter_bytes + parents_bytes
+        let rules_bytes = if let Self::Patch { rules: Some(rules), .. } = self {
+            rules.iter().map(PatchRules::bytes_count).sum()
+        } else {
+            0
+        };
+        self.value().map_or(0, |value| value.bytes.len()) + filter_bytes + rules_bytes
     }
 
     /// Returns whether the change can have an expiry: it is a put or a patch.

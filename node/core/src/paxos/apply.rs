@@ -5,6 +5,7 @@
 //! Source: docs/design/conditional-writes.md.
 
 use shoal_protocol::conditional::{Change, Condition, Unmet, VERSIONED_BYTES_MAX, Version};
+use shoal_protocol::consistent::patch_rules::PatchRules;
 use shoal_protocol::document::{ValuePatch, apply_merge_patch, apply_parts, replaces_parent};
 use shoal_protocol::object::{ContentType, LeaseTerms, Value, Versioned};
 use shoal_protocol::time::WallTime;
@@ -83,10 +84,10 @@ pub(super) fn apply(
             groups::apply(state.value.as_ref(), change, wall).map_err(Unmet::Group)?,
             groups::ROW_BYTES_MAX,
         ),
-        Change::Patch { ref patch, ref filter, condition, ref parents } => {
+        Change::Patch { ref patch, ref filter, condition, ref rules } => {
             check(state, condition)?;
-            let parents = parents.as_deref().filter(|_| !Rule::UnlistedFieldsStay.is_broken());
-            let value = patched(state, patch, filter.as_deref(), parents)?;
+            let rules = rules.as_deref().filter(|_| !Rule::UnlistedFieldsStay.is_broken());
+            let value = patched(state, patch, filter.as_deref(), rules)?;
             let expires_at = patch.expires_at.or(state.ledger.expires_at);
             within_limit(Value { expires_at, ..value }, VERSIONED_BYTES_MAX)
         }
@@ -104,27 +105,49 @@ fn check_no_lease(state: &Versioned) -> Result<(), Unmet> {
         .map_or(Ok(()), |LeaseTerms { fence, lease_ms }| Err(Unmet::Held { fence, lease_ms }))
 }
 
-/// Checks that a patch under `fields=` changes nothing but the fields that it names.
-fn check_restricted(state: &Versioned, patch: &ValuePatch<'_>, parents: &str) -> Result<(), Unmet> {
+/// Returns the grants under which a patch changes nothing but the fields that it names. Fails if
+/// there is none.
+fn grants_keeping_others<'a>(
+    state: &Versioned,
+    patch: &ValuePatch<'_>,
+    grants: &'a [PatchRules],
+) -> Result<Vec<&'a PatchRules>, Unmet> {
     check_no_lease(state)?;
+    let mut keeping: Vec<&PatchRules> = grants.iter().collect();
     // `apply_parts` checks the parents of parts.
-    let (Some(value), ValuePatch::Merge(patch)) = (&state.value, patch) else { return Ok(()) };
-    let target = String::from_utf8_lossy(&value.bytes);
-    if replaces_parent(&target, patch, parents) { Err(Unmet::NotAnObject) } else { Ok(()) }
+    if let (Some(value), ValuePatch::Merge(patch)) = (&state.value, patch) {
+        let target = String::from_utf8_lossy(&value.bytes);
+        keeping.retain(|rules| !replaces_parent(&target, patch, &rules.parents));
+    }
+    if keeping.is_empty() { Err(Unmet::NotAnObject) } else { Ok(keeping) }
+}
+
+/// Checks that the result of a patch meets the rules of one grant.
+fn check_result(state: &Versioned, result: &str, rules: &PatchRules) -> Result<(), Unmet> {
+    let creates = state.value.is_none() && !Rule::PatchesCreateRequiredFields.is_broken();
+    if creates && !rules.has_required(result) {
+        return Err(Unmet::LacksRequired);
+    }
+
+    let before = state.value.as_ref().map(|value| String::from_utf8_lossy(&value.bytes));
+    match rules.exceeded_limit(&before.unwrap_or_default(), result) {
+        Some(max_bytes) if !Rule::FieldsStayWithinMaxBytes.is_broken() => {
+            Err(Unmet::FieldTooLarge { max_bytes })
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Returns the value after a patch. The coordinator has checked the patch and its filter, and has
-/// set `parents` if it is restricted.
+/// set the rules of its `grants` if it is restricted.
 fn patched(
     state: &Versioned,
     patch: &Value,
     filter: Option<&str>,
-    parents: Option<&str>,
+    grants: Option<&[PatchRules]>,
 ) -> Result<Value, Unmet> {
     let patch = ValuePatch::decode(patch).map_err(|_| Unmet::NotJson)?;
-    if let Some(parents) = parents {
-        check_restricted(state, &patch, parents)?;
-    }
+    let grants = grants.map(|grants| grants_keeping_others(state, &patch, grants)).transpose()?;
     let target: &[u8] = match &state.value {
         Some(value) if value.content_type == ContentType::Json => &value.bytes,
         Some(_) => return Err(Unmet::NotJson),
@@ -132,10 +155,18 @@ fn patched(
     };
     state.unmet_check(Condition::Always, filter).map_or(Ok(()), Err)?;
 
-    let value = Value::json(match patch {
+    let result = match patch {
         ValuePatch::Merge(text) => apply_merge_patch(target, text).map_err(|_| Unmet::NotJson)?,
-        ValuePatch::Parts(parts) => apply_parts(target, &parts, parents.is_some())?,
-    });
+        ValuePatch::Parts(parts) => apply_parts(target, &parts, grants.is_some())?,
+    };
+
+    // One grant that allows the result is enough.
+    if let Some([first, others @ ..]) = grants.as_deref()
+        && !others.iter().any(|rules| check_result(state, &result, rules).is_ok())
+    {
+        check_result(state, &result, first)?;
+    }
+    let value = Value::json(result);
     if value.excess_depth().is_some() { Err(Unmet::TooLarge) } else { Ok(value) }
 }
 

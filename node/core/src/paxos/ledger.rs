@@ -319,7 +319,7 @@ mod tests {
             patch: Value::json(json.to_owned()),
             filter: filter.map(Into::into),
             condition: Condition::Always,
-            parents: None,
+            rules: None,
         };
         let pay = || patch(r#"{"paid":true}"#, Some(r#"{"paid":false}"#));
         let changes = [

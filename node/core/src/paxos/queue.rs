@@ -574,7 +574,7 @@ mod tests {
             patch: Value::json("{}"),
             filter: None,
             condition: Condition::Always,
-            parents: None,
+            rules: None,
         };
         let write = ConditionalWrite {
             change,

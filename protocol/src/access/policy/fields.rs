@@ -12,6 +12,7 @@ use serde_json::{Number, Value as Json};
 
 use super::UserId;
 use crate::access::WriteRefusal;
+use crate::consistent::patch_rules::{FieldLimit, PatchRules, measure};
 use crate::json;
 use crate::object::element_json;
 use crate::object::{MARKER_FIELD, Operation, Patch, Path};
@@ -148,6 +149,35 @@ impl FieldSet {
             }
         }
         paths
+    }
+
+    /// Returns what this set demands of a patch of a consistent key.
+    pub(crate) fn patch_rules(&self) -> PatchRules {
+        PatchRules {
+            parents: self.parents(),
+            required: self.required_paths(),
+            limits: self.limits(),
+        }
+    }
+
+    /// Returns the fields that have a `max_bytes`. The members of an atomic field are left out,
+    /// because a write brings the whole of each.
+    pub(crate) fn limits(&self) -> Vec<FieldLimit> {
+        let mut limits = Vec::new();
+        for (name, entry) in &self.0 {
+            let below = match entry {
+                FieldEntry::Parent(inner) => inner.limits(),
+                FieldEntry::Listed(FieldRule { max_bytes: Some(max_bytes), .. }) => {
+                    vec![FieldLimit { path: Path::new(), max_bytes: *max_bytes as u64 }]
+                }
+                FieldEntry::Listed(_) => continue,
+            };
+            for mut limit in below {
+                limit.path.insert(0, name.clone());
+                limits.push(limit);
+            }
+        }
+        limits
     }
 
     /// Checks that a JSON object that has passed `check_json` has all required fields.
@@ -501,13 +531,6 @@ pub(crate) fn check_compact(text: &str) -> Result<(), WriteRefusal> {
     } else {
         Ok(())
     }
-}
-
-/// Returns what a JSON value counts against `max_bytes`: the text that is stored, without the
-/// quotes of a string.
-pub(crate) fn measure(text: &str) -> usize {
-    let string = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-    if text == "null" { 0 } else { string.unwrap_or(text).len() }
 }
 
 /// Most fields of a set: as many as one write can have.

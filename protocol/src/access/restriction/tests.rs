@@ -204,21 +204,75 @@ fn a_consistent_key_takes_white_space_only_in_strings() {
 }
 
 #[test]
-fn a_patch_gets_the_parents_of_its_grant_and_keeps_its_digest() {
-    let patch = |parents: &str| ConditionalWrite {
+fn a_patch_gets_the_rules_of_its_grant_and_keeps_its_digest() {
+    let patch = |rules: PatchRules| ConditionalWrite {
         change: Change::Patch {
             patch: Value::json("{}"),
             filter: None,
             condition: Condition::Always,
-            parents: Some(parents.into()),
+            rules: Some([rules].into()),
         },
         fence: None,
         idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(1) },
     };
-    let mut forged = patch("{}");
+    let Restriction::Fields(set) = fields() else { panic!() };
+    let mut forged = patch(PatchRules::default());
     Restriction::restrict_change(&[CREATE, fields()], &mut forged.change, &SPEC, NOW).unwrap();
-    assert_eq!(forged, patch(r#"{"place":{}}"#));
-    assert_eq!(forged.digest(), patch("{}").digest());
+    assert_eq!(forged, patch(set.patch_rules()));
+    assert_eq!(set.patch_rules().parents, r#"{"place":{}}"#);
+    assert_eq!(forged.digest(), patch(PatchRules::default()).digest());
+}
+
+#[test]
+fn required_fields_and_limits_hold_for_a_series_of_patches_under_each_kind_of_conflict() {
+    let listed = json!({
+        "item": { "type": "string", "required": true },
+        "tags": { "type": "array", "max_bytes": 9 },
+    });
+    let set = Arc::clone(policy("write:app fields=f", listed).unwrap().field_set("f").unwrap());
+    let restriction = Restriction::Fields(set);
+    let tag = |text: &str| at("tags", Operation::SetAdd { element: Element::Text(text.into()) });
+
+    for conflict in [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins] {
+        let spec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(conflict));
+        let mut stored = Object::default();
+
+        // Under `delete_wins` a patch creates no document at all.
+        let early = delta(USER, &stored, &tag("a"));
+        let verdict = restriction.check(&TrialWrite::new(&stored, &early, &spec, NOW));
+        assert!(name(verdict) == "Required" || early.is_absent(conflict, NOW), "{conflict:?}");
+
+        for (operation, expected) in [
+            (put(r#"{"item":"lamp","tags":["a"]}"#), "Ok"),
+            (tag("b"), "Ok"),
+            (tag("c"), "Grows"),
+            (patch(r#"{"tags":["c"]}"#), "Ok"),
+            (tag("d"), "Ok"),
+        ] {
+            let delta = delta(USER, &stored, &operation);
+            let verdict = restriction.check(&TrialWrite::new(&stored, &delta, &spec, NOW));
+            if verdict.is_ok() {
+                stored = merge(&stored, &delta);
+            }
+            assert_eq!(name(verdict), expected, "{conflict:?}: {operation:?}");
+        }
+    }
+}
+
+#[test]
+fn concurrent_values_of_a_field_count_against_its_limit_one_by_one() {
+    let spec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings));
+    let seen = served(&Object::default(), &put(r#"{"title":"a"}"#));
+    let stored = served(&seen, &patch(r#"{"title":"abcd"}"#));
+    let offline = delta(USER, &seen, &patch(r#"{"title":"efgh"}"#));
+    assert_eq!(fields().check(&TrialWrite::new(&stored, &offline, &spec, NOW)), Ok(()));
+}
+
+#[test]
+fn a_stored_name_with_a_lone_surrogate_hides_no_field_from_its_limit() {
+    let Restriction::Fields(set) = fields() else { panic!() };
+    let after = r#"{"tags":["abc","def"],"\ud800":1}"#;
+    assert_eq!(set.patch_rules().exceeded_limit("{}", after), Some(9));
 }
 
 #[test]
@@ -343,7 +397,7 @@ fn a_patch_keeps_the_expiry_of_a_consistent_key() {
     for (expires_at, expected) in [(None, "Ok"), (Some(WallTime(NOW.0 + 900_000)), "Expiry")] {
         let patch = Value { expires_at, ..Value::json("{}") };
         let change =
-            Change::Patch { patch, filter: None, condition: Condition::Always, parents: None };
+            Change::Patch { patch, filter: None, condition: Condition::Always, rules: None };
         assert_eq!(name(fields().check_change(&change, &SPEC.with_ttl(Some(900)), NOW)), expected);
     }
 }
@@ -374,7 +428,7 @@ fn judge_parts(restriction: &Restriction, parts: Vec<(Path, Operation)>) -> [Str
         patch: ValuePatch::encode_parts(&patch),
         filter: None,
         condition: Condition::Always,
-        parents: None,
+        rules: None,
     };
     let before = served(&Object::default(), &put("{}"));
     let merging = judge(restriction, &before, &delta(USER, &before, &Operation::Patch(patch)));
@@ -408,7 +462,7 @@ fn rules_see_the_members_of_an_atomic_value() {
     }
 
     let patch = Value::json(r#"{"state":{"Open":{"until":9}}}"#);
-    let merged = Change::Patch { patch, filter: None, condition: Condition::Always, parents: None };
+    let merged = Change::Patch { patch, filter: None, condition: Condition::Always, rules: None };
     assert_eq!(name(restriction.check_change(&merged, &SPEC, NOW)), "InvalidContent");
 }
 

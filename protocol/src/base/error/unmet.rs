@@ -78,6 +78,15 @@ pub enum Unmet {
     /// A patch edits a field that is no array, or its path leads through a value that is no object.
     #[error("a field has another type than its edit needs; put a value there first")]
     WrongType,
+    /// A patch under `fields=` would create a document that lacks a required field.
+    #[error("the key is absent, and this role must create it with all required fields")]
+    LacksRequired,
+    /// A patch under `fields=` would grow a field beyond its `max_bytes`.
+    #[error("this role cannot grow a field beyond {max_bytes} bytes; remove a part of it first")]
+    FieldTooLarge {
+        /// The limit of the field.
+        max_bytes: u64,
+    },
 }
 
 impl Unmet {
@@ -87,7 +96,7 @@ impl Unmet {
         match self {
             Self::Exists { .. } => "exists",
             Self::Changed { .. } => "changed",
-            Self::Absent => "absent",
+            Self::Absent | Self::LacksRequired => "absent",
             Self::TooLittle { .. } => "too_little",
             Self::TooMuch { .. } => "too_much",
             Self::NotANumber => "not_a_number",
@@ -96,7 +105,7 @@ impl Unmet {
             Self::Fenced { .. } => "fenced",
             Self::Unmatched { .. } => "unmatched",
             Self::NotJson => "not_json",
-            Self::TooLarge => "too_large",
+            Self::TooLarge | Self::FieldTooLarge { .. } => "too_large",
             Self::NotAnObject => "not_an_object",
             Self::WrongType => "wrong_type",
             Self::Group(refusal) => refusal.code(),

@@ -88,6 +88,14 @@ impl Teams {
             } },
             "fields": {
                 "draft": { "title": "string", "place.city": "string", "extra": "any" },
+                "order": {
+                    "item.name": { "type": "string", "required": true },
+                    "note": "string",
+                    "tags": { "type": "array", "max_bytes": 12 },
+                    "extra": { "type": "object", "max_bytes": 14 },
+                    "amount": { "type": "integer", "max_bytes": 1 },
+                },
+                "memo": { "note": "string", "tags": { "type": "array", "max_bytes": 16 } },
                 "message": { "text": { "type": "string", "required": true }, "author": "user", "at": "time" },
             },
             "group": {
@@ -101,6 +109,8 @@ impl Teams {
                     "viewer": ["read:app/project:{group}", "read:stock/project:{group}"],
                     "author": ["create:app/project:{group} fields=draft", "create:stock/project:{group} fields=draft"],
                     "drafter": ["write:app/project:{group} fields=draft", "write:stock/project:{group} fields=draft"],
+                    "buyer": ["write:app/project:{group} fields=order", "write:stock/project:{group} fields=order"],
+                    "clerk": ["buyer", "write:app/project:{group} fields=memo", "write:stock/project:{group} fields=memo"],
                     "moderator": ["delete:stock/project:{group}"],
                     "editor": ["write:app/project:{group}", "write:stock/project:{group}"],
                     "admin": ["editor", "write:app/votes:{group} keys={user}:"],

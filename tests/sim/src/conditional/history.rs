@@ -57,7 +57,7 @@ impl Calls {
         let change = match (purpose, dice.index(10)) {
             (Purpose::Register, 0..=4) => Change::Put { value, condition },
             (Purpose::Register, 5) => {
-                Change::Patch { patch: value, filter: None, condition, parents: None }
+                Change::Patch { patch: value, filter: None, condition, rules: None }
             }
             (Purpose::Register, 6..=7) => {
                 let least = self.keys[key].len().saturating_sub(dice.pick(&[0, 6]));
@@ -66,7 +66,7 @@ impl Calls {
                     patch: value,
                     filter: Some(filter),
                     condition: Condition::Always,
-                    parents: None,
+                    rules: None,
                 }
             }
             (Purpose::Register, _) => Change::Delete { condition },

@@ -4,6 +4,7 @@
 mod checks;
 mod communities;
 mod restricted;
+mod results;
 mod transactions;
 
 use std::time::Duration;

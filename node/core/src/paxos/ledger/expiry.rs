@@ -135,12 +135,7 @@ mod tests {
     }
 
     fn patch(end: Option<u64>) -> Change {
-        Change::Patch {
-            patch: until(end),
-            filter: None,
-            condition: Condition::Always,
-            parents: None,
-        }
+        Change::Patch { patch: until(end), filter: None, condition: Condition::Always, rules: None }
     }
 
     fn write(stamp: u64, change: Change) -> ConditionalWrite {

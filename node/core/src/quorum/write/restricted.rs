@@ -129,6 +129,9 @@ impl Write {
                 Err(WriteRefusal::Required { .. }) if Rule::RequiredFieldsStay.is_broken() => {
                     Ok(())
                 }
+                Err(WriteRefusal::Grows { .. }) if Rule::FieldsStayWithinMaxBytes.is_broken() => {
+                    Ok(())
+                }
                 Err(
                     WriteRefusal::ChangesUnlisted { .. } | WriteRefusal::DeletesUnlisted { .. },
                 ) if Rule::UnlistedFieldsStay.is_broken() => Ok(()),

@@ -281,7 +281,7 @@ impl From<Unmet> for Problem {
             | Unmet::Unmatched { version } => {
                 (StatusCode::PRECONDITION_FAILED, json!({ "version": version }))
             }
-            Unmet::Absent => (StatusCode::PRECONDITION_FAILED, json!({})),
+            Unmet::Absent | Unmet::LacksRequired => (StatusCode::PRECONDITION_FAILED, json!({})),
             Unmet::TooLittle { number } | Unmet::TooMuch { number } => {
                 (StatusCode::CONFLICT, json!({ "value": number }))
             }
@@ -296,6 +296,7 @@ impl From<Unmet> for Problem {
             | Unmet::NotAnObject
             | Unmet::WrongType
             | Unmet::TooLarge
+            | Unmet::FieldTooLarge { .. }
             | Unmet::Group(_) => (StatusCode::CONFLICT, json!({})),
         };
         Self::new(status, unmet.code(), unmet.to_string()).with(more)

@@ -173,7 +173,7 @@ impl DocumentWrite {
                 ValuePatch::encode_parts(&self.to_patch()?)
             }
         };
-        Ok(Change::Patch { patch, filter: self.filter, condition, parents: None })
+        Ok(Change::Patch { patch, filter: self.filter, condition, rules: None })
     }
 }
 

@@ -106,7 +106,7 @@ impl ExpiringState {
             ActionKind::Write(change) => Some(change),
             // A check is refused exactly when such a patch is.
             ActionKind::Check { condition, filter } => {
-                Some(Change::Patch { patch: Value::json("0"), filter, condition, parents: None })
+                Some(Change::Patch { patch: Value::json("0"), filter, condition, rules: None })
             }
             ActionKind::Get => None,
         };

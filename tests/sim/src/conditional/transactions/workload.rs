@@ -94,7 +94,7 @@ impl ActionSource {
                 patch: value,
                 filter: self.filter(dice, key),
                 condition,
-                parents: None,
+                rules: None,
             },
             _ => Change::Add { by: dice.pick(&[-30, -1, 2, 40]), least: Some(0), most: None },
         }

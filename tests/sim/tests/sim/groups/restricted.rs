@@ -97,7 +97,7 @@ fn an_action_of_a_transaction_is_restricted_like_its_single_write() {
                 patch: Value::json(json),
                 filter: None,
                 condition: Condition::Always,
-                parents: None,
+                rules: None,
             })
         };
         for (user, kind, fence, wanted) in [
@@ -173,7 +173,7 @@ fn a_restricted_patch_replaces_no_parent_and_ends_no_lease() {
                 patch: Value::json(json),
                 filter: None,
                 condition: Condition::Always,
-                parents: None,
+                rules: None,
             };
             for is_single in [true, false] {
                 let key = fresh_key(teams).slot.to_string().into();
