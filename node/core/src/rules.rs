@@ -317,6 +317,10 @@ pub enum Rule {
     CachesEndWithTheHorizon,
     /// A consistent value is absent only once a majority has accepted its expiry.
     ExpiryIsAWrite,
+    /// No read shows a consistent value whose expiry most clocks have passed.
+    LapsedValuesAreNotShown,
+    /// No write or check depends on a consistent value whose expiry most clocks have passed.
+    LapsedValuesDecideNothing,
     /// A scan returns a consistent row unconfirmed only if a majority vouches for it.
     ScansNeedVotes,
     /// A backup reads no key under the intent of a write.

@@ -324,6 +324,16 @@ pub enum RequestError {
     /// Another transaction has this idempotency key. Nothing changed.
     #[error("the idempotency key was already used for another transaction; use a new one")]
     IdempotencyKeyReused,
+    /// The request depends on the value of a consistent key that has expired by the clocks, but
+    /// cannot be deleted before they are trusted. Nothing changed. Unlike with `NotServing`, the
+    /// node serves all other keys.
+    #[error(
+        "the value has expired by the clocks, but the cluster does not trust them yet, as for ten minutes after its start; try again later, or put or delete the key without a condition"
+    )]
+    Lapsed {
+        /// For a read, the object that shows the key as absent.
+        without_value: Option<Bytes>,
+    },
 }
 
 /// Decodes a node's response to a client. If the response has a variant that only newer versions
@@ -402,7 +412,7 @@ impl RequestError {
             Self::Unavailable { .. } => "unavailable",
             Self::Overloaded { .. } => "overloaded",
             Self::QuotaExceeded { .. } => "quota_exceeded",
-            Self::NotServing { .. } => "not_serving",
+            Self::NotServing { .. } | Self::Lapsed { .. } => "not_serving",
             Self::DiskFull => "disk_full",
             Self::WrongRegion { .. } => "wrong_region",
             Self::HintsFull => "hints_full",
@@ -453,6 +463,7 @@ impl RequestError {
                 | Self::Overloaded { .. }
                 | Self::QuotaExceeded { quota: Quota::Rate { .. } | Quota::Connections, .. }
                 | Self::NotServing { .. }
+                | Self::Lapsed { .. }
                 | Self::HintsFull
                 | Self::Stale { .. }
         )

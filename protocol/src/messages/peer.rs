@@ -588,6 +588,12 @@ pub enum PeerResponse {
         /// Canonical bytes, without stored results.
         object: Bytes,
     },
+    /// The same as `Current`, but most clocks have passed the expiry of the value, and they are not
+    /// trusted enough to delete it. Only a backup may get the value.
+    Lapsed {
+        /// Canonical bytes, without stored results.
+        object: Bytes,
+    },
     /// The outcome of a conditional write. A majority has stored it.
     Decided(Outcome),
     /// The result of a step of a transaction, or the intent that a read or write has met.
@@ -641,7 +647,9 @@ impl PeerResponse {
     /// Returns the bytes of the stored objects that the response shows.
     #[must_use]
     pub fn shown_bytes(&self) -> usize {
-        if let Self::State { object, .. } | Self::Current { object } = self {
+        if let Self::State { object, .. } | Self::Current { object } | Self::Lapsed { object } =
+            self
+        {
             object.len()
         } else if let Self::Watch(WatchResponse::Shown(row)) = self {
             row.object.as_ref().map_or(0, Bytes::len)

@@ -156,7 +156,9 @@ impl ClusterState {
     pub(super) fn expiry_clock(&self, now: Instant) -> ExpiryClock {
         let passed = self.passed(now);
         let members_count = self.metadata.target().map_or(0, |layout| layout.members().len());
-        ExpiryClock { passed, since_start: self.peers.clocks.since_start(now, members_count) }
+        let clocks = &self.peers.clocks;
+        let since_start = clocks.since_start(now, members_count);
+        ExpiryClock { reached: clocks.reached(now), passed, since_start }
     }
 
     /// Returns a time that has certainly passed; see `Clocks::passed`.

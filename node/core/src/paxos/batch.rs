@@ -15,9 +15,10 @@ use shoal_protocol::conditional::{Change, IdempotencyKey, Stamp};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::peer::PeerResponse;
-use shoal_protocol::time::Instant;
+use shoal_protocol::time::{Instant, WallTime};
 use shoal_protocol::transaction::{StepResult, Transaction, TransactionStep, intent_wait};
 
+use super::ledger::expiry::has_lapsed;
 use super::ledger::{Draft, Unapplied, record_in};
 use super::queue::{KeyQueue, Waiter};
 use super::{Proposer, ProposerContext, ProposerEffect};
@@ -104,6 +105,7 @@ impl<T> Proposer<T> {
         waiter.outcome = Some(applied.or_else(|why| match why {
             Unapplied::Blocked(by) => Ok(stepped(StepResult::Blocked { by: *by, object: None })),
             Unapplied::TakesSpace => Err(no_space.unwrap_or(RequestError::DiskFull)),
+            Unapplied::Lapsed => Err(RequestError::Lapsed { without_value: None }),
             Unapplied::Reused => Err(RequestError::IdempotencyKeyReused),
             Unapplied::TooManyRecords => Err(RequestError::overloaded(Resource::Requests)),
             Unapplied::IdempotencyKey { fitting: stamp } => {
@@ -142,7 +144,7 @@ impl<T> Proposer<T> {
             let response = match (waiter.outcome.take(), waiter.record) {
                 (Some(outcome), _) => outcome,
                 (None, Some(key)) => stepped(record_in(&state.ledger, key)),
-                (None, None) => shown.get_or_insert_with(|| current(state)).clone(),
+                (None, None) => shown.get_or_insert_with(|| current(state, queue.reached)).clone(),
             };
             self.respond(cx, waiter, response);
         }
@@ -203,9 +205,15 @@ pub(super) fn set_blocked_aside<T>(cx: &ProposerContext<'_, T>, queue: &mut KeyQ
 
 /// Returns the response to a read. If a transaction intends to write the key, it may have committed
 /// already. The coordinator must then ask its record whether the value is still current.
-fn current(state: &Versioned) -> PeerResponse {
+fn current(state: &Versioned, reached: WallTime) -> PeerResponse {
     let object = state.shown().encode();
+    let has_lapsed = has_lapsed(state, reached) && !Rule::LapsedValuesAreNotShown.is_broken();
     match &state.ledger.intent {
+        // The value can be deleted only after the transaction, so the read must wait for that.
+        Some(intent) if has_lapsed => {
+            stepped(StepResult::Blocked { by: intent.name.clone(), object: None })
+        }
+        None if has_lapsed => PeerResponse::Lapsed { object },
         Some(intent) if intent.write.is_some() && !Rule::ReadsAskTheRecord.is_broken() => {
             stepped(StepResult::Blocked { by: intent.name.clone(), object: Some(object) })
         }

@@ -65,6 +65,8 @@ pub(super) enum Unapplied {
     TakesSpace,
     /// The key has this intent of another attempt.
     Blocked(Box<IntentName>),
+    /// The request depends on a lapsed value; see `expiry`.
+    Lapsed,
     /// Another transaction has the record with this idempotency key.
     Reused,
     /// The open records of the key are at their limit.
@@ -153,6 +155,7 @@ impl Draft {
         }
 
         self.check_unblocked(write)?;
+        self.check_not_lapsed(Some(&write.change))?;
         let outcome = decide(self)?;
 
         // A refusal is stored, too. Otherwise a late attempt could succeed after the client was
@@ -245,7 +248,11 @@ impl Draft {
     fn decide(&mut self, write: &ConditionalWrite) -> Outcome {
         let next = self.next_content(&write.change, write.fence, Version(self.last.0 + 1))?;
         self.state.ledger.fence = next.fence;
-        Ok(Done { number: next.number, ..self.write(next.value, next.lease) })
+        let done = Done { number: next.number, ..self.write(next.value, next.lease) };
+
+        // The value may have expired on its way. The later requests of the round must not find it.
+        self.expire();
+        Ok(done)
     }
 
     /// Replaces the value. The next ballot becomes its version.

@@ -27,7 +27,7 @@ use shoal_protocol::conditional::{Change, ConditionalWrite, Epoch, IdempotencyKe
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Partition, RequestId, Tenant};
 use shoal_protocol::peer::PeerResponse;
-use shoal_protocol::time::Instant;
+use shoal_protocol::time::{Instant, WallTime};
 use shoal_protocol::transaction::{ActionKind, TransactionStep};
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use smallvec::SmallVec;
@@ -63,6 +63,9 @@ pub(super) struct KeyQueue<T> {
     pub(super) promised: Epoch,
     /// The size of the value, as far as a round has seen it.
     pub(super) value_bytes: usize,
+    /// The time that most clocks had reached when the round looked whether the value has expired.
+    /// Its reads are judged by the same time, however long the round takes.
+    pub(super) reached: WallTime,
     /// The time under which the queue stands in the proposer's timers.
     pub(super) timer: Option<Instant>,
 }
@@ -177,6 +180,7 @@ impl<T> KeyQueue<T> {
             exclusive_to: None,
             promised: Epoch(0),
             value_bytes: 0,
+            reached: WallTime(0),
             timer: None,
         }
     }

@@ -176,6 +176,7 @@ impl<T> Proposer<T> {
             draft.end_lease();
         }
         let keyspace = cx.cluster.keyspaces.get(&queue.place.keyspace);
+        queue.reached = self.expiry_clock.reached;
         draft.begin_expiry(self.expiry_clock, keyspace.and_then(|info| info.spec.ttl_s));
 
         // Requests that have come meanwhile need not wait for another round.

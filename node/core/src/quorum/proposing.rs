@@ -18,6 +18,7 @@ use shoal_protocol::conditional::{Change, Proposal, order_proposers, proposer_pa
 use shoal_protocol::distance::Distance;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::Day;
@@ -52,9 +53,9 @@ pub(crate) struct Proposing {
 pub(crate) struct BlockedRequest {
     pub(crate) proposal: Proposal,
     pub(crate) by: IntentName,
-    /// For a read, the value under the intent.
+    /// For a read, the value under the intent, unless that is past its expiry.
     pub(crate) got: Option<Got>,
-    /// Whether a read waits for a pending transaction, as a write does.
+    /// Whether a read is that of a backup, and waits for a pending transaction, as a write does.
     pub(crate) waits: bool,
     /// The error that replaces all others, if another proposer may apply the write.
     pub(crate) unknown: Option<RequestError>,
@@ -175,6 +176,9 @@ impl Proposing {
         {
             return self.respond(Ok(ClientResponse::Got(got)));
         }
+        if let PeerResponse::Lapsed { object } = &response {
+            return self.on_lapsed(cx.cluster, object);
+        }
 
         let PeerResponse::Refused(refusal) = response else { return self.lost(cx, from) };
         if refusal == Refusal::UnknownView {
@@ -196,6 +200,24 @@ impl Proposing {
             self.refusal = Some(RequestError::DiskFull);
         }
         self.send_to_next(cx)
+    }
+
+    /// Ends a read whose value is past its expiry, but cannot be deleted yet.
+    fn on_lapsed(&mut self, cluster: ClusterView<'_>, object: &Bytes) -> Step {
+        // A backup saves the value with its expiry, which a restore then honours. If it left the
+        // value out and the clocks were wrong, no later backup would look at the key again.
+        if self.waits
+            && let Some(got) = self.got(cluster, object)
+        {
+            return self.respond(Ok(ClientResponse::Got(got)));
+        }
+
+        let state = Object::decode_shared(object).ok().as_ref().and_then(Versioned::of);
+        let without_value = state.map(|mut state| {
+            state.set_value(None);
+            state.shown().encode()
+        });
+        self.respond(Err(RequestError::Lapsed { without_value }))
     }
 
     /// Asks the next replica, because `node` will not respond. It may have applied the write.

@@ -54,7 +54,7 @@ use shoal_storage::invariants::Violation;
 
 use self::copies::{Examiner, PageWork, RowCopies, Verdict};
 use self::plan::QueryPlan;
-use self::reads::{Candidate, Reads};
+use self::reads::{Candidate, ReadRow, Reads};
 use self::results::Results;
 use self::selection::{IndexObstacle, Position, Selection};
 use self::walk::{ListWalk, Next};
@@ -233,14 +233,17 @@ impl ScanPages {
     ) -> Step {
         match self.reads.end(number, result) {
             _ if self.is_finished() => return Step::Pending,
-            // The row is too large for any page.
-            Ok(Some((candidate, None))) => {
+            // As in a keyspace that merges, a page has no row whose expiry the clocks have passed.
+            Ok(Some((candidate, ReadRow::Lapsed))) => {
+                self.record(cx, Verdict::Deleted, candidate.stored_bytes);
+            }
+            Ok(Some((candidate, ReadRow::TooLarge))) => {
                 self.work.rows_count += 1;
                 self.work.read_bytes += PAGE_OBJECT_BYTES_MAX as usize;
                 self.results
                     .leave_out(candidate.position, self.walk.plan.is_ordered && !candidate.is_wild);
             }
-            Ok(Some((candidate, Some(got)))) => {
+            Ok(Some((candidate, ReadRow::Got(got)))) => {
                 let read_bytes = got.object.len();
                 let verdict = self.examiner(cx).read(&candidate.position, got);
                 if self.walk.plan.is_ordered || !matches!(verdict, Verdict::Deleted) {

@@ -201,8 +201,8 @@ impl<T: Copy> ReportView<'_, T> {
         warnings.extend(self.health.clock_step_ms.map(clock_step));
         if self.health.has_late_expiries {
             warnings.push(
-                "values of consistent keyspaces are shown beyond their expiry, because the whole cluster has started \
-                 less than ten minutes ago; this can recur until then, and needs no action"
+                "expired values of consistent keyspaces are not deleted yet, because the whole cluster has started \
+                 less than ten minutes ago; requests that depend on them get `not_serving`, which needs no action"
                     .into(),
             );
         }

@@ -91,23 +91,28 @@ impl Confirming {
 
     /// Takes the read of the row at `index`.
     fn record(&mut self, index: usize, result: RequestResult) -> Result<(), RequestError> {
-        let ClientResponse::Got(got) = result? else { return Err(RequestError::Unsupported) };
+        let (object, context) = match result {
+            Ok(ClientResponse::Got(got)) => (got.object, Some(got.context)),
+            // As in a keyspace that merges, a watch shows a value as absent once the clocks have
+            // passed its expiry. An error would hold up the changes of all other keys.
+            Err(RequestError::Lapsed { without_value: Some(object) }) => (object, None),
+            Ok(_) => return Err(RequestError::Unsupported),
+            Err(error) => return Err(error),
+        };
         let response = &mut self.response;
         if self.is_pinned {
-            check_not_older(&got.object, &rows_of(response)[index].object)?;
+            check_not_older(&object, &rows_of(response)[index].object)?;
         }
 
         // A page has no absent rows.
         let is_page = matches!(response, ClientResponse::Page(_));
-        if is_page
-            && Object::is_absent_in(&got.object, Conflict::Siblings, WallTime(0)) != Ok(false)
-        {
+        if is_page && Object::is_absent_in(&object, Conflict::Siblings, WallTime(0)) != Ok(false) {
             self.absent.insert(index);
         }
         let row = &mut rows_of(response)[index];
-        self.bytes += got.object.len().saturating_sub(row.object.len());
-        row.object = got.object;
-        row.context = row.context.as_ref().map(|_| got.context);
+        self.bytes += object.len().saturating_sub(row.object.len());
+        row.object = object;
+        row.context = row.context.take().map(|found| context.unwrap_or(found));
         self.reading_count -= 1;
         Ok(())
     }

@@ -4,7 +4,8 @@
 //! is in another key. So this task *settles* the intent: it reads the record, applies or drops the
 //! intent accordingly (`Resolve`), and repeats the request. If the transaction is still pending, a
 //! plain read returns the old value. A write waits, or aborts the transaction if that is overdue or
-//! younger than its own (*wound-wait*, which rules out deadlocks).
+//! younger than its own (*wound-wait*, which rules out deadlocks). So does a read whose old value
+//! is past its expiry.
 //!
 //! A write is repeated at once, and waits in the key's queue while the record is read. So it is
 //! there when the key becomes free. A read is repeated after the `Resolve`.
@@ -57,7 +58,7 @@ impl IntentSettling {
                 return self.give_up(cx);
             }
             self.repeat(cx);
-        } else if self.met_count >= intents_max {
+        } else if self.met_count >= intents_max && self.blocked.got.is_some() {
             return self.respond_with_value(cx);
         }
 
@@ -118,7 +119,12 @@ impl IntentSettling {
         self.blocked.got = None;
         cx.reservation.set(OP_BYTES);
         cx.spend(self.blocked.proposal.written_bytes() / 16);
-        let op = Proposing::new(cx.cluster, self.blocked.proposal.clone());
+        let proposal = self.blocked.proposal.clone();
+        let op = if self.blocked.waits {
+            Proposing::of_step(cx.cluster, proposal)
+        } else {
+            Proposing::new(cx.cluster, proposal)
+        };
         cx.run(op.map(|op| Op::Proposing(Box::new(op))), cx.client.deadline);
     }
 
@@ -129,7 +135,7 @@ impl IntentSettling {
         intent: IntentName,
         record: Option<&RecordState>,
     ) {
-        let is_plain_read = !self.is_write() && !self.blocked.waits;
+        let is_plain_read = self.blocked.got.is_some() && !self.blocked.waits;
         let is_overdue = match record {
             Some(RecordState::Pending { timeouts, .. }) => {
                 self.is_overdue(cx, timeouts.blocking_ms)

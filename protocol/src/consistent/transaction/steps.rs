@@ -137,7 +137,8 @@ pub enum StepResult {
     Blocked {
         /// The intent.
         by: IntentName,
-        /// For a read, the state without the intent, as in `PeerResponse::Current`.
+        /// For a read, the state without the intent, as in `PeerResponse::Current`. `None` if the
+        /// value is past its expiry.
         object: Option<Bytes>,
     },
     /// The result of a `TurnStep`.

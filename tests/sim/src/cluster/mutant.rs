@@ -62,8 +62,9 @@ impl Mutant {
     pub fn all() -> impl Iterator<Item = Self> {
         let rules =
             Rule::LAYOUTS.into_iter().chain(Rule::GC).chain(Rule::CONDITIONAL).chain(Rule::QUERIES);
-        let rules =
-            rules.chain(Rule::TRANSACTIONS).chain(Rule::PURGE).chain([Rule::ExpiryIsAWrite]);
+        let expiry =
+            [Rule::ExpiryIsAWrite, Rule::LapsedValuesAreNotShown, Rule::LapsedValuesDecideNothing];
+        let rules = rules.chain(Rule::TRANSACTIONS).chain(Rule::PURGE).chain(expiry);
         Self::OUTSIDE
             .into_iter()
             .chain(rules.chain(Rule::REGIONS).chain(Rule::LOADS).map(Self::Breaks))

@@ -104,12 +104,13 @@ impl Sim {
                 key: format!("{MARKER}-{key}").into(),
             }
         });
-        let mut clients = TransactingClients { sim: self, log, in_flight: BTreeMap::new() };
+        let lag_ms = self.scenario.skew_ms + REPORT_DELAY_MS_MAX;
+        let mut clients = TransactingClients { sim: self, log, in_flight: BTreeMap::new(), lag_ms };
         clients.work(has_days);
         clients.end(has_days);
 
-        let log = clients.log;
-        for finding in log.findings() {
+        let TransactingClients { log, lag_ms, .. } = clients;
+        for finding in log.findings(lag_ms) {
             self.world.find("serializability", finding);
         }
         for ending in log.endings() {
@@ -142,6 +143,8 @@ struct TransactingClients<'a> {
     log: TransactionLog,
     /// The call of each attempt that has no response.
     in_flight: BTreeMap<u64, usize>,
+    /// How far the time of a node may have been behind, and so how late a value may expire.
+    lag_ms: u64,
 }
 
 impl TransactingClients<'_> {
@@ -156,6 +159,9 @@ impl TransactingClients<'_> {
             }
             if burst == 6 && self.sim.world.dice.percent(25) {
                 self.burst_with_wrong_clocks();
+            }
+            if burst == 8 && self.sim.world.dice.percent(30) {
+                self.restart_after_outage();
             }
             if self.sim.world.dice.percent(15) {
                 self.take_turn();
@@ -228,7 +234,11 @@ impl TransactingClients<'_> {
         let count = world.nodes();
         let mut wrong: Vec<usize> = world.dice.shuffled((0..count).collect());
         wrong.truncate(world.dice.pick(&[1, count / 2 + 1, count]));
-        let set = if world.dice.percent(30) { Act::SetClockBack } else { Act::SetClock };
+        let is_back = world.dice.percent(30);
+        let set = if is_back { Act::SetClockBack } else { Act::SetClock };
+        if is_back {
+            self.lag_ms = u64::MAX;
+        }
         world.count("clocks wrong by years");
         for node in &wrong {
             world.act(set(*node, clocks::ERROR));
@@ -237,6 +247,27 @@ impl TransactingClients<'_> {
         for node in wrong {
             self.sim.world.act(set(node, Duration::ZERO));
         }
+    }
+
+    /// Stops all nodes until each value with a lifetime has expired. After their start, they do
+    /// not trust their clocks.
+    fn restart_after_outage(&mut self) {
+        // A second process would take the place of an original that restarts.
+        if !self.sim.scenario.duplicates.is_empty() {
+            return;
+        }
+        let world = &mut self.sim.world;
+        let running: Vec<usize> =
+            (0..world.nodes()).filter(|node| world.is_running(*node)).collect();
+        world.count("outages of all nodes");
+        for node in &running {
+            world.act(Act::Crash(*node));
+        }
+        self.receive_for(OUTAGE);
+        for node in running {
+            self.sim.world.act(Act::Boot(node));
+        }
+        self.receive_for(Duration::from_secs(2));
     }
 
     /// Damages the rows of one owner, sends a burst, and waits for the scrub.
@@ -392,6 +423,10 @@ const CALLS_COUNT: usize = 60;
 const BURST_CALLS_COUNT: usize = 6;
 /// Longest time between two calls of a burst.
 const GAP_US_MAX: u64 = 200_000;
+/// Longer than each lifetime of the workload and `REPORT_DELAY_MS_MAX` together.
+const OUTAGE: Duration = Duration::from_secs(16);
+/// A delayed report makes a clock seem behind. Nodes ignore one that seems later than this.
+const REPORT_DELAY_MS_MAX: u64 = 5_000;
 const PROBE_WAIT: Duration = Duration::from_millis(200);
 const DAY_MS: u64 = 2_000;
 /// Enough to wait for a dead coordinator, and then to commit across regions.

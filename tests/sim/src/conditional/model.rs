@@ -287,9 +287,11 @@ impl Model {
 
     fn feed(&mut self, node: usize, input: ProposerInput<u64>) {
         let wall = client_clock(self.now, self.nodes[node].skew_ms).wall;
-        self.nodes[node]
-            .proposer
-            .set_expiry_clock(ExpiryClock { passed: Some(wall), since_start: None });
+        self.nodes[node].proposer.set_expiry_clock(ExpiryClock {
+            reached: wall,
+            passed: Some(wall),
+            since_start: None,
+        });
         let around = ClusterView {
             now: client_clock(self.now, self.nodes[node].skew_ms),
             clock_ahead_ms: 0,

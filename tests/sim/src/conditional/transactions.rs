@@ -21,6 +21,7 @@ pub(crate) use self::workload::ActionList;
 use self::workload::ActionSource;
 use super::checker::serial::{AtomicOperation, KEYS_COUNT, KeyAccess, first_anomaly};
 use crate::cluster::dice::Dice;
+use crate::cluster::world::client_clock;
 
 /// All calls of a history. A call is named by its index.
 #[derive(Debug)]
@@ -170,14 +171,14 @@ impl TransactionLog {
         false
     }
 
-    /// Describes each broken rule.
-    pub(crate) fn findings(&self) -> Vec<String> {
-        let anomaly = first_anomaly(self.calls.iter().flat_map(LoggedCall::operations).collect())
-            .map(|at| {
-                let earlier = self.calls.iter().filter(|call| call.began <= at);
-                let lines: Vec<String> = earlier.map(|call| format!("{call:?}")).collect();
-                format!("no order explains the outcome at {at}:\n  {}", lines.join("\n  "))
-            });
+    /// Describes each broken rule. The time of a node was never more than `lag_ms` behind.
+    pub(crate) fn findings(&self, lag_ms: u64) -> Vec<String> {
+        let operations = self.calls.iter().flat_map(|call| call.operations(lag_ms));
+        let anomaly = first_anomaly(operations.collect()).map(|at| {
+            let earlier = self.calls.iter().filter(|call| call.began <= at);
+            let lines: Vec<String> = earlier.map(|call| format!("{call:?}")).collect();
+            format!("no order explains the outcome at {at}:\n  {}", lines.join("\n  "))
+        });
         self.faults.iter().cloned().chain(anomaly).collect()
     }
 
@@ -227,9 +228,11 @@ impl LoggedCall {
     }
 
     /// Returns what must or may have happened. Each reason of a refusal has a moment of its own.
-    fn operations(&self) -> Vec<AtomicOperation> {
+    fn operations(&self, lag_ms: u64) -> Vec<AtomicOperation> {
+        let wall = client_clock(Instant(self.began), 0).wall;
         let operation = |accesses: Vec<KeyAccess>| AtomicOperation {
             began: self.began,
+            clocks_passed: WallTime(wall.0.saturating_sub(lag_ms)),
             ended: self.outcome.as_ref().map(|(at, _)| *at),
             yields_to_leases: self.actions.writes() && !self.actions.is_plain,
             accesses,

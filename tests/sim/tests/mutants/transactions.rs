@@ -6,6 +6,21 @@ use shoal_sim::cluster::mutant::Mutant;
 use shoal_sim::cluster::{Options, run};
 use shoal_storage::rules::StorageRule;
 
+fn is_seen(rule: Rule, words: &str) {
+    let options =
+        Options { transactions: true, mutant: Some(Mutant::Breaks(rule)), ..Options::default() };
+    crate::search(rule, 100, |seed| {
+        run(seed, options).findings.iter().any(|finding| finding.contains(words))
+    });
+}
+
+#[test]
+fn a_value_that_is_shown_or_used_after_its_expiry_is_seen() {
+    for rule in [Rule::LapsedValuesAreNotShown, Rule::LapsedValuesDecideNothing] {
+        is_seen(rule, "no order explains");
+    }
+}
+
 #[test]
 fn a_lost_write_a_second_outcome_and_a_left_intent_are_seen() {
     for (rule, words) in [
@@ -13,13 +28,6 @@ fn a_lost_write_a_second_outcome_and_a_left_intent_are_seen() {
         (Rule::RefusalsAreRecorded, "second or incomplete outcome"),
         (Rule::Storage(StorageRule::SweepsFindIntents), "recovery:"),
     ] {
-        let options = Options {
-            transactions: true,
-            mutant: Some(Mutant::Breaks(rule)),
-            ..Options::default()
-        };
-        crate::search(rule, 100, |seed| {
-            run(seed, options).findings.iter().any(|finding| finding.contains(words))
-        });
+        is_seen(rule, words);
     }
 }

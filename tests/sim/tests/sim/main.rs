@@ -18,6 +18,7 @@ mod damage;
 mod gc;
 mod groups;
 mod histories;
+mod lapsed_values;
 mod loads;
 mod lost_votes;
 mod minority;

@@ -11,7 +11,7 @@ mod disturbances;
 use std::time::Duration;
 
 use shoal_core::rules::Rule;
-use shoal_protocol::conditional::{Change, Condition, Proposal};
+use shoal_protocol::conditional::{Change, Condition, Proposal, Version};
 use shoal_protocol::object::Value;
 use shoal_protocol::time::WallTime;
 use shoal_protocol::transaction::{ActionKind, PreparedKey, TransactionStep};
@@ -273,10 +273,23 @@ fn a_checked_value_expires_only_after_the_transaction() {
             ActionKind::Check { condition: Condition::Present, filter: None },
         );
         accounts.stage.pause(2);
-        let was_present = accounts.read(B).is_some();
+        // This round must not delete the value.
+        accounts.step(attempt, B, TransactionStep::Resolve { intent: Version(0), commits: false });
+        let was_present = accounts.stored(B).value.is_some();
         assert!(accounts.commit(attempt, std::slice::from_ref(&check)));
         accounts.step(attempt, B, TransactionStep::Resolve { intent: check.intent, commits: true });
         was_present && accounts.read(B).is_none()
+    });
+}
+
+#[test]
+fn a_read_waits_for_the_transaction_that_holds_an_expired_value() {
+    needs(Rule::LapsedValuesAreNotShown, |accounts| {
+        put_expiring(accounts);
+        let attempt = accounts.begin();
+        accounts.prepare(attempt, B, ActionKind::Write(DEPOSIT));
+        accounts.stage.pause(1);
+        accounts.read(B).is_none()
     });
 }
 

@@ -70,6 +70,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::Stepped(_)
         | PeerResponse::Timed { .. }
         | PeerResponse::Current { .. }
+        | PeerResponse::Lapsed { .. }
         | PeerResponse::ChangedKeys { .. }
         | PeerResponse::Entries(_)
         | PeerResponse::Indexes(_)

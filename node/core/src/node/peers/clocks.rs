@@ -300,6 +300,12 @@ impl Clocks {
         self.trusted?.large_step_ms(self.used())
     }
 
+    /// Returns the time that most clocks of the connected nodes have reached, and the time in use,
+    /// too. While the clocks are trusted, `passed` is the same.
+    pub(crate) fn reached(&self, now: Instant) -> WallTime {
+        wall_at(self.reached.min(self.used()), now)
+    }
+
     /// Returns a time that has certainly passed: the trusted time and most clocks of the connected
     /// nodes have reached it, and another node confirms it. Returns `None` if this node is cut off
     /// from all others of `members_count` nodes. Hiding a value too early can be undone, but

@@ -17,14 +17,14 @@ use crate::paxos::ExpiryClock;
 impl Node {
     /// Lets the store begin the sweep that is due.
     pub(crate) fn sweep(&mut self, now: Instant, out: &mut Vec<Effect>) {
-        let ExpiryClock { passed, since_start } = self.cluster.expiry_clock(now);
+        let ExpiryClock { passed, since_start, .. } = self.cluster.expiry_clock(now);
         self.run_store(out, |store, effects| {
             store.set_doubted_time(since_start.map(|clocks| clocks.reached));
             store.sweep(now, passed, effects);
         });
     }
 
-    /// Returns whether a value of a consistent keyspace may expire late, because the clocks are not
+    /// Returns whether a value of a consistent keyspace may be deleted late, because the clocks are not
     /// trusted yet after a start.
     pub(crate) fn has_late_expiries(&self, now: Instant) -> bool {
         let Some(clocks) = self.cluster.expiry_clock(now).since_start else { return false };

@@ -1,21 +1,29 @@
 //! The lifetimes of values in a consistent keyspace: the keyspace's default, and the delete at
 //! their end.
 //!
+//! A value is *lapsed* from when most clocks have passed its expiry until it is deleted. The
+//! delete waits while the clocks are not trusted, as after a start of the whole cluster, and while a
+//! transaction holds the key. A lapsed value is neither present nor absent: to show it would be
+//! wrong if the clocks are right, and to let a write take it for absent would erase it if they are
+//! wrong.
+//!
 //! Source: docs/design/conditional-writes.md#expiry.
-//! Invariant: a value disappears only by a write with a version of its own, so proposers with
-//! different clocks agree.
+//! Invariants: a value disappears only by a write with a version of its own, so proposers with
+//! different clocks agree. No read or write of a key depends on a lapsed value.
 
-use shoal_protocol::conditional::{Change, Unmet, Version};
+use shoal_protocol::conditional::{Change, Condition, Unmet, Version};
 use shoal_protocol::object::{Value, Versioned};
 use shoal_protocol::time::WallTime;
 
-use super::Draft;
+use super::{Draft, Unapplied};
 use crate::paxos::apply::{NextContent, apply};
 use crate::rules::Rule;
 
-/// The times by which values expire. A delete is final, so each of them must be certain.
+/// The times by which values expire. A delete is final, so it needs a time that is certain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExpiryClock {
+    /// The time that most clocks have reached, whether they are trusted or not.
+    pub reached: WallTime,
     /// A time that has certainly passed; `None` if there is none.
     pub passed: Option<WallTime>,
     /// The clocks after a start, while `passed` is still behind them.
@@ -40,8 +48,10 @@ pub(super) struct Lifetimes {
 }
 
 impl Lifetimes {
-    pub(super) const NONE: Self =
-        Self { clock: ExpiryClock { passed: None, since_start: None }, default_end: None };
+    pub(super) const NONE: Self = Self {
+        clock: ExpiryClock { reached: WallTime(0), passed: None, since_start: None },
+        default_end: None,
+    };
 }
 
 impl Draft {
@@ -59,6 +69,25 @@ impl Draft {
         if has_expired(&self.state, self.lifetimes.clock) {
             self.write(None, None);
         }
+    }
+
+    /// Refuses a request that depends on a lapsed value which only trusted clocks can delete.
+    /// `change` is `None` for a get or a check of a transaction.
+    pub(super) fn check_not_lapsed(&self, change: Option<&Change>) -> Result<(), Unapplied> {
+        let clock = self.lifetimes.clock;
+        let is_in_doubt =
+            has_lapsed(&self.state, clock.reached) && !has_certainly_ended(&self.state, clock);
+        let ignores_value = matches!(
+            change,
+            Some(
+                Change::Put { condition: Condition::Always, .. }
+                    | Change::Delete { condition: Condition::Always }
+            )
+        );
+        if is_in_doubt && !ignores_value && !Rule::LapsedValuesDecideNothing.is_broken() {
+            return Err(Unapplied::Lapsed);
+        }
+        Ok(())
     }
 
     /// Replaces the value, and notes the length of a new lifetime.
@@ -97,11 +126,19 @@ impl Draft {
 /// Returns whether the value must be deleted now. Under an intent it stays, because a transaction
 /// relies on it.
 pub(in crate::paxos) fn has_expired(state: &Versioned, clock: ExpiryClock) -> bool {
+    let is_held = state.ledger.intent.is_some() && !Rule::ExpiryWaitsForIntents.is_broken();
+    !is_held && has_certainly_ended(state, clock)
+}
+
+/// Returns whether the state has a value whose expiry the clocks have `reached`.
+pub(in crate::paxos) fn has_lapsed(state: &Versioned, reached: WallTime) -> bool {
+    state.ledger.expires_at.is_some_and(|end| end <= reached)
+}
+
+/// Returns whether the lifetime of the value is over, even if the clocks show a wrong date.
+fn has_certainly_ended(state: &Versioned, clock: ExpiryClock) -> bool {
     let ledger = &state.ledger;
     let Some(end) = ledger.expires_at else { return false };
-    if ledger.intent.is_some() && !Rule::ExpiryWaitsForIntents.is_broken() {
-        return false;
-    }
     if clock.passed.is_some_and(|passed| end <= passed) {
         return true;
     }
@@ -118,12 +155,12 @@ pub(in crate::paxos) fn has_expired(state: &Versioned, clock: ExpiryClock) -> bo
 mod tests {
     use super::*;
     use crate::paxos::StoredResultLimits;
-    use shoal_protocol::conditional::{Ballot, Condition, ConditionalWrite, IdempotencyKey, Stamp};
+    use shoal_protocol::conditional::{Ballot, ConditionalWrite, IdempotencyKey, Stamp};
 
     const ADD: Change = Change::Add { by: 1, least: None, most: None };
 
     fn passed(ms: u64) -> ExpiryClock {
-        ExpiryClock { passed: Some(WallTime(ms)), since_start: None }
+        ExpiryClock { reached: WallTime(ms), passed: Some(WallTime(ms)), since_start: None }
     }
 
     fn until(end: Option<u64>) -> Value {
@@ -182,6 +219,42 @@ mod tests {
         draft.begin_expiry(passed(5), None);
         assert_eq!(draft.apply(&write(1, put(Some(9)))).unwrap().unwrap().version, Version(10_001));
         assert_eq!((draft.state.value, draft.state.ledger.version), (None, Version(10_002)));
+    }
+
+    #[test]
+    fn a_lapsed_value_stays_and_takes_only_writes_that_ignore_it() {
+        let lapsed = || {
+            let mut draft = after(None, vec![put(Some(5))]);
+            draft.begin_expiry(ExpiryClock { reached: WallTime(5), ..passed(4) }, None);
+            draft
+        };
+        let put_if = |condition| Change::Put { value: until(None), condition };
+        for change in [
+            ADD,
+            patch(Some(9)),
+            put_if(Condition::Absent),
+            put_if(Condition::Version(Version(10_001))),
+            Change::Delete { condition: Condition::Present },
+            Change::Acquire { value: until(None), lease_ms: 100 },
+        ] {
+            let mut draft = lapsed();
+            assert_eq!(draft.apply(&write(2, change)), Err(Unapplied::Lapsed));
+            assert_eq!(draft.state.version(), Some(Version(10_001)));
+        }
+
+        for change in [put(None), Change::Delete { condition: Condition::Always }] {
+            assert!(lapsed().apply(&write(2, change)).unwrap().is_ok());
+        }
+        let repeated = lapsed().apply(&write(1, put(Some(5)))).unwrap();
+        assert_eq!(repeated.unwrap().version, Version(10_001));
+    }
+
+    #[test]
+    fn a_value_that_arrives_after_its_expiry_is_gone_for_the_next_request_of_its_round() {
+        let mut draft = after(None, Vec::new());
+        draft.begin_expiry(passed(5), None);
+        draft.apply(&write(1, put(Some(5)))).unwrap().unwrap();
+        assert_eq!(draft.apply(&write(2, ADD)).unwrap().unwrap().number, Some(1));
     }
 
     #[test]

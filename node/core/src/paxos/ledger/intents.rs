@@ -139,6 +139,7 @@ impl Draft {
         }
         // The new attempt replaces the one that has left this intent.
         if let Some(replaced) = self.intent_of(action.anchor, action.idempotency_key) {
+            self.check_not_lapsed(action.kind.change())?;
             self.resolve(replaced.version, false);
         }
 
@@ -177,6 +178,7 @@ impl Draft {
         if lacks_space {
             return Err(Unapplied::TakesSpace);
         }
+        self.check_not_lapsed(kind.change())?;
 
         let intent = match self.pending_write(kind, fence) {
             Ok(write) => WriteIntent { name, write },

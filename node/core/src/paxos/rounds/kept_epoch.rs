@@ -111,8 +111,8 @@ impl<T> Proposer<T> {
 }
 
 /// Returns whether the epoch of `ballot` has ballots left for a whole batch, the end of a lease and
-/// an expiry. A step of a transaction can take two: one for a value that it lets expire, and one
-/// for its intent.
+/// an expiry. A request can take two: one for its write or its intent, and one for a value that it
+/// lets expire.
 const fn has_ballots_left(ballot: Ballot) -> bool {
     ballot.0 % Ballot::PER_EPOCH + 2 * BATCH_COUNT_MAX as u64 + 3 < Ballot::PER_EPOCH
 }

@@ -41,6 +41,7 @@ impl<T> Proposer<T> {
             return self.prepare(cx, queue, state);
         }
 
+        queue.reached = self.expiry_clock.reached;
         self.shares.note_value(queue.payer(), value_bytes(&state));
         self.finish(cx, queue, &state);
     }

@@ -46,6 +46,16 @@ pub(super) struct Candidate {
     pub(super) shown: Option<Bytes>,
 }
 
+/// What the read of a candidate has found.
+#[derive(Debug)]
+pub(super) enum ReadRow {
+    Got(Got),
+    /// The row is too large for any page.
+    TooLarge,
+    /// The value of a consistent key is past its expiry, but cannot be deleted yet.
+    Lapsed,
+}
+
 impl Reads {
     /// Notes that an index has named a key. Returns whether this is the first time.
     pub(super) fn is_new(&mut self, position: &Position) -> bool {
@@ -69,13 +79,12 @@ impl Reads {
     }
 
     /// Takes the result of a read. Returns `None` if the read is repeated, or belongs to an earlier
-    /// plan. A read that has failed stays open, so that the frontier does not pass it. A row that
-    /// is too large for a page has no `Got`.
+    /// plan. A read that has failed stays open, so that the frontier does not pass it.
     pub(super) fn end(
         &mut self,
         number: usize,
         result: Result<ClientResponse, RequestError>,
-    ) -> Result<Option<(Candidate, Option<Got>)>, RequestError> {
+    ) -> Result<Option<(Candidate, ReadRow)>, RequestError> {
         let Some(candidate) = self.open.get(&number) else { return Ok(None) };
         // The client's memory may be full of this page's other reads. Try once more, alone.
         if matches!(result, Err(RequestError::Overloaded { .. })) && self.refused.insert(number) {
@@ -84,14 +93,17 @@ impl Reads {
         }
         let is_too_large = matches!(&result, Ok(ClientResponse::Got(got)) if got.object.len() > PAGE_OBJECT_BYTES_MAX as usize);
         if is_too_large || matches!(result, Err(RequestError::Limit { .. })) {
-            return Ok(self.open.remove(&number).map(|candidate| (candidate, None)));
+            return Ok(self.open.remove(&number).map(|candidate| (candidate, ReadRow::TooLarge)));
+        }
+        if matches!(result, Err(RequestError::Lapsed { .. })) {
+            return Ok(self.open.remove(&number).map(|candidate| (candidate, ReadRow::Lapsed)));
         }
         let ClientResponse::Got(got) = result? else { return Err(RequestError::Unsupported) };
         if let Some(shown) = &candidate.shown {
             check_not_older(&got.object, shown)?;
         }
         self.object_bytes_max = self.object_bytes_max.max(got.object.len());
-        Ok(self.open.remove(&number).map(|candidate| (candidate, Some(got))))
+        Ok(self.open.remove(&number).map(|candidate| (candidate, ReadRow::Got(got))))
     }
 
     /// Returns how many reads may be in flight, so that their objects have about `bytes_max`.

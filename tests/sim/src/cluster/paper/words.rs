@@ -206,6 +206,7 @@ impl Tale {
             | PeerResponse::Batch(_)
             | PeerResponse::Voted(_)
             | PeerResponse::Current { .. }
+            | PeerResponse::Lapsed { .. }
             | PeerResponse::ChangedKeys { .. }
             | PeerResponse::Entries(_)
             | PeerResponse::Indexes(_)

@@ -2,13 +2,15 @@
 //! operations on the map of all keys.
 //!
 //! Shape: the search and the specification of one key, with a state for each key. A value with an
-//! expiry may vanish at any moment, but only once. Units: µs of one clock.
+//! expiry may vanish at any moment, but only once. It must be gone for each operation that begins
+//! after the nodes' clocks have passed the expiry. Units: µs of one clock.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use shoal_protocol::conditional::{Change, Done, Unmet, Version};
 use shoal_protocol::object::Value;
+use shoal_protocol::time::WallTime;
 use shoal_protocol::transaction::{ActionKind, ActionResult};
 
 use super::{Call, Response, State, number_in};
@@ -17,6 +19,8 @@ use super::{Call, Response, State, number_in};
 #[derive(Clone, Debug)]
 pub(crate) struct AtomicOperation {
     pub(crate) began: u64,
+    /// A time that the clocks of the nodes had passed when the operation began.
+    pub(crate) clocks_passed: WallTime,
     /// Without an end, the operation may happen at any later time, or never.
     pub(crate) ended: Option<u64>,
     /// Whether a lease refuses it, as it does a transaction that writes.
@@ -36,7 +40,7 @@ pub(crate) struct KeyAccess {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct ExpiringState {
     state: State,
-    expires: bool,
+    expires_at: Option<WallTime>,
 }
 
 /// Returns the time of the first response that no order explains; `None` if the operations are
@@ -55,11 +59,13 @@ pub(crate) fn first_anomaly(mut operations: Vec<AtomicOperation>) -> Option<u64>
 
         let mut steps = Vec::new();
         for (index, key) in keys.iter().enumerate() {
-            if key.expires || key.state.lease.is_some_and(|(_, until)| until <= first_end) {
+            if key.expires_at.is_some()
+                || key.state.lease.is_some_and(|(_, until)| until <= first_end)
+            {
                 let mut next = keys;
                 next[index] = ExpiringState {
                     state: State { number: None, lease: None, ..key.state },
-                    expires: false,
+                    expires_at: None,
                 };
                 steps.push((done.clone(), next));
             }
@@ -96,6 +102,9 @@ impl AtomicOperation {
 impl ExpiringState {
     /// Returns the state after an access; `None` if it cannot happen in this state.
     fn after(mut self, operation: &AtomicOperation, access: &KeyAccess) -> Option<Self> {
+        if self.expires_at.is_some_and(|end| end <= operation.clocks_passed) {
+            return None;
+        }
         if operation.yields_to_leases && self.state.lease.is_some() {
             let Some(Err(Unmet::Held { fence, .. })) = access.result else { return None };
             self.state.learn(None, Some(fence))?;
@@ -133,11 +142,10 @@ impl ExpiringState {
                 Response::Decided(Ok(Done { version: result.version?, number: result.number })),
             ));
         }
-        let keeps_expiry =
-            self.expires && matches!(change, Change::Add { .. } | Change::Patch { .. });
-        let expires =
-            keeps_expiry || change.value().is_some_and(|value| value.expires_at.is_some());
-        Some(Self { state: self.state.after(&call)?, expires })
+        let kept =
+            self.expires_at.filter(|_| matches!(change, Change::Add { .. } | Change::Patch { .. }));
+        let expires_at = change.value().and_then(|value| value.expires_at).or(kept);
+        Some(Self { state: self.state.after(&call)?, expires_at })
     }
 
     /// Takes the result of a check or a get. Returns `None` if it contradicts the state.
@@ -155,7 +163,6 @@ pub(crate) const KEYS_COUNT: usize = 4;
 #[cfg(test)]
 mod tests {
     use shoal_protocol::conditional::Condition;
-    use shoal_protocol::time::WallTime;
 
     use super::*;
 
@@ -172,6 +179,7 @@ mod tests {
     fn during(began: u64, ended: u64, accesses: &[KeyAccess]) -> AtomicOperation {
         AtomicOperation {
             began,
+            clocks_passed: WallTime(0),
             ended: Some(ended),
             yields_to_leases: true,
             accesses: accesses.to_vec(),
@@ -207,6 +215,17 @@ mod tests {
             None
         );
         assert_eq!(first_anomaly(vec![first, during(0, 9, &[absent(1), put(0, None)])]), Some(9));
+    }
+
+    #[test]
+    fn a_value_that_is_read_after_the_clocks_have_passed_its_expiry_is_an_anomaly() {
+        let written = during(0, 1, &[put(0, Some(WallTime(5)))]);
+        for (passed, version, anomaly) in
+            [(4, Some(1), None), (5, Some(1), Some(2)), (5, None, None)]
+        {
+            let late = AtomicOperation { clocks_passed: WallTime(passed), ..read(2, 0, version) };
+            assert_eq!(first_anomaly(vec![written.clone(), late]), anomaly);
+        }
     }
 
     #[test]

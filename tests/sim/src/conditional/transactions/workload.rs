@@ -84,7 +84,10 @@ impl ActionSource {
     }
 
     fn change(&mut self, dice: &mut Dice, key: usize, wall: WallTime) -> Change {
-        let expires_at = dice.percent(20).then(|| WallTime(wall.0 + dice.between(100, 1_500)));
+        // After an outage, only a long lifetime keeps a value from being deleted at once.
+        let lifetime_ms_max = dice.pick(&[1_500, 1_500, 10_000]);
+        let expires_at =
+            dice.percent(25).then(|| WallTime(wall.0 + dice.between(100, lifetime_ms_max)));
         let value = Value { expires_at, ..self.value(key) };
         let condition = self.condition(dice, key, 25);
         match dice.index(if key == LOCK { 6 } else { 10 }) {

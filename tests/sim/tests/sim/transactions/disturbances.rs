@@ -216,6 +216,6 @@ fn after_a_restart_new_values_expire_on_time_and_wrong_clocks_remove_no_old_one(
         assert_eq!(is_stored, [true, false]);
 
         stage.pause(15);
-        assert_eq!(stage.warnings(0).contains("beyond their expiry"), clocks_ahead_ms > 0);
+        assert_eq!(stage.warnings(0).contains("are not deleted yet"), clocks_ahead_ms > 0);
     }
 }
