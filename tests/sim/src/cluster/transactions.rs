@@ -3,8 +3,8 @@
 //! Shape: the cluster is small, and calls come in bursts, in the middle of which faults begin. With
 //! short days, the clients also delete all keys and pause, so that the next burst meets a purge.
 //! Rules: those of `crate::conditional::transactions`. When the faults have ended, all intents and
-//! open records go without any request, and a transaction on all keys commits. Source:
-//! docs/design/transactions.md#simulation.
+//! open records go without any request, and a transaction on all keys commits, at the latest
+//! when the clocks are trusted. Source: docs/design/transactions.md#simulation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -105,7 +105,13 @@ impl Sim {
             }
         });
         let lag_ms = self.scenario.skew_ms + REPORT_DELAY_MS_MAX;
-        let mut clients = TransactingClients { sim: self, log, in_flight: BTreeMap::new(), lag_ms };
+        let mut clients = TransactingClients {
+            sim: self,
+            log,
+            in_flight: BTreeMap::new(),
+            lag_ms,
+            has_met_lapsed_value: false,
+        };
         clients.work(has_days);
         clients.end(has_days);
 
@@ -145,6 +151,8 @@ struct TransactingClients<'a> {
     in_flight: BTreeMap<u64, usize>,
     /// How far the time of a node may have been behind, and so how late a value may expire.
     lag_ms: u64,
+    /// Whether a request was refused for a value that only trusted clocks can delete.
+    has_met_lapsed_value: bool,
 }
 
 impl TransactingClients<'_> {
@@ -335,7 +343,14 @@ impl TransactingClients<'_> {
     }
 
     fn demand(&mut self, actions: &ActionList) {
-        if !self.succeeds(actions, TRIES_MAX) {
+        self.has_met_lapsed_value = false;
+        let mut has_succeeded = self.succeeds(actions, TRIES_MAX);
+        if !has_succeeded && self.has_met_lapsed_value {
+            self.sim.world.count("waits for trusted clocks");
+            self.receive_for(TRUSTED_AFTER);
+            has_succeeded = self.succeeds(actions, TRIES_MAX);
+        }
+        if !has_succeeded {
             self.sim
                 .world
                 .find("progress", format!("{actions:?} fails, long after the faults stopped"));
@@ -409,6 +424,7 @@ impl TransactingClients<'_> {
                 };
                 if let Err(error) = &response {
                     self.sim.world.count(error.code());
+                    self.has_met_lapsed_value |= matches!(error, RequestError::Lapsed { .. });
                 }
                 if self.log.on_response(self.sim.world.now, call, response) {
                     self.send(call);
@@ -427,6 +443,8 @@ const GAP_US_MAX: u64 = 200_000;
 const OUTAGE: Duration = Duration::from_secs(16);
 /// A delayed report makes a clock seem behind. Nodes ignore one that seems later than this.
 const REPORT_DELAY_MS_MAX: u64 = 5_000;
+/// Time after which nodes trust their clocks again.
+const TRUSTED_AFTER: Duration = Duration::from_secs(600);
 const PROBE_WAIT: Duration = Duration::from_millis(200);
 const DAY_MS: u64 = 2_000;
 /// Enough to wait for a dead coordinator, and then to commit across regions.
