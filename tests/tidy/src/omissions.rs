@@ -24,7 +24,7 @@ const OMITTED: &[(&str, &str, &str)] = &[
     ("client-rs/src/watching/position.rs", "handled", "applications store positions"),
     ("node/core/src/cluster/metadata/encoding.rs", "standing", "cluster metadata is hashed"),
     ("protocol/src/client/keyspace.rs", "level", "cluster metadata is hashed"),
-    ("protocol/src/conditional.rs", "parents", "a ledger stores the digest of a change"),
+    ("protocol/src/conditional.rs", "rules", "a ledger stores the digest of a change"),
     ("protocol/src/id.rs", "is_spread", "cluster metadata is hashed"),
     ("protocol/src/layout.rs", "areas", "cluster metadata is hashed"),
     ("protocol/src/layout.rs", "region", "cluster metadata is hashed"),
