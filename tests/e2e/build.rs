@@ -11,7 +11,7 @@ use std::{env, fs, io};
 fn main() -> io::Result<()> {
     let root = Path::new("../..");
     let mut pages = vec![root.join("README.md")];
-    for folder in ["getting-started", "guides", "recipes", "reference/rules"] {
+    for folder in ["getting-started", "guides", "recipes"] {
         for entry in fs::read_dir(root.join("docs").join(folder))? {
             pages.push(entry?.path());
         }
