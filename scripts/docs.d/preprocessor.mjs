@@ -10,10 +10,11 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { dirname, extname, join, relative } from 'node:path';
 import { json } from 'node:stream/consumers';
 
-// Links to these files lead to the references that are generated from them.
+// Links to these files lead to the pages that are generated from them.
 const GENERATED = {
   'client-rs/src/lib.rs': 'api/rust/shoal_client/index.html',
   'client-wasm/npm/src': 'api/js/index.html',
+  'docs/SUMMARY.md': 'toc.html',
 };
 const LANGUAGES = { mjs: 'js', tsx: 'ts', service: 'ini', conf: 'nginx' };
 // A block or span of code, which stays as it is, or the path and the fragment of a relative link.
