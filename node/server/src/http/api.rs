@@ -350,7 +350,7 @@ const TRANSACTION: &str = "/v1/transaction";
 const TURN: &str = "/v1/turn";
 /// Written by hand. A test compares it with `table`.
 const DESCRIPTION: &str = include_str!("api/openapi.json");
-/// The same API, described for people. Tests check that it names every operation and parameter.
+/// The same API, described for people. Tests check that it names every operation.
 #[cfg(test)]
 const MANUAL: &str = include_str!("../../../../docs/reference/http.md");
 /// Largest body in bytes: a value of the largest size, and what surrounds it.

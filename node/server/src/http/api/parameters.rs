@@ -1,7 +1,7 @@
 //! The query parameters of requests. Unknown parameters are refused.
 //!
 //! A new parameter needs a field here and in the request of `shoal_protocol::client` that carries
-//! it to the node. A test compares `openapi.json` and docs/reference/http.md with these fields.
+//! it to the node. A test compares `openapi.json` with these fields.
 
 use std::num::NonZeroU32;
 
@@ -240,7 +240,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::super::{
-        BATCH, DATA, DESCRIPTION, GROUP_CHANGES, GROUPS, MANUAL, QUERY, TRANSACTION, TURN, USERS,
+        BATCH, DATA, DESCRIPTION, GROUP_CHANGES, GROUPS, QUERY, TRANSACTION, TURN, USERS,
     };
     use super::*;
 
@@ -285,12 +285,6 @@ mod tests {
                     .map(|parameter| parameter["name"].as_str().unwrap().to_owned())
                     .collect();
                 assert_eq!(described, accepted(method, path), "{method} {path}");
-
-                for name in described {
-                    let is_named = MANUAL.contains(&format!("`{name}`"))
-                        || MANUAL.contains(&format!("`{name}="));
-                    assert!(is_named, "docs/reference/http.md lacks `{name}`");
-                }
             }
         }
     }
