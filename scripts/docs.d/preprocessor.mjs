@@ -1,12 +1,11 @@
 // A preprocessor of mdBook that makes the links of the repository work in the site.
 //
-// It adds the decision records, and a page for each file or directory outside of docs/ that a page
-// links to.
+// It adds a page for each file or directory outside of docs/ that a page links to.
 // Shape: mdBook writes [context, book] to standard input, and reads the changed book. A `file` is a
 // path from the root.
 
 import { execFileSync } from 'node:child_process';
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { dirname, extname, join, relative } from 'node:path';
 import { json } from 'node:stream/consumers';
 
@@ -32,15 +31,7 @@ const tracked = execFileSync(
   { encoding: 'utf8' },
 ).split('\0');
 const pages = new Map(chaptersOf(book.items).map((page) => [join('docs', page.source_path), page]));
-const decisions = pages.get('docs/decisions/README.md');
 const sources = pages.get('docs/reference/repository.md');
-
-for (const name of readdirSync('docs/decisions')
-  .filter((name) => /^\d/.test(name))
-  .sort()) {
-  const file = join('docs/decisions', name);
-  add(decisions, file, contentOf(file).match(/^# (.*)/)[1]);
-}
 
 // The loop also visits the pages that it adds.
 for (const [file, page] of pages) {
@@ -52,11 +43,9 @@ for (const [file, page] of pages) {
 }
 
 sources.sub_items.sort((a, b) => (a.Chapter.name < b.Chapter.name ? -1 : 1));
-for (const parent of [decisions, sources]) {
-  for (const [index, { Chapter: page }] of parent.sub_items.entries()) {
-    page.number = [...parent.number, index + 1];
-    parent.content += `\n- [${page.name}](${relative(dirname(parent.path), page.path)})`;
-  }
+for (const [index, { Chapter: page }] of sources.sub_items.entries()) {
+  page.number = [...sources.number, index + 1];
+  sources.content += `\n- [${page.name}](${relative(dirname(sources.path), page.path)})`;
 }
 process.stdout.write(JSON.stringify(book));
 
