@@ -1,4 +1,5 @@
-"""Compares HTTP libraries by the CPU time that this process needs for a get (docs/decisions/0144).
+"""Compares HTTP libraries by the CPU time that this process needs for a get
+(docs/design/requests.md#transports).
 
     pip install aiohttp h11 httptools httpx urllib3 ./client-py
     shoal dev & shoal put app/bench/key '"value"'

@@ -2,7 +2,7 @@
 //!
 //! A value that is read, changed and written back keeps its expiry. `Lifetime` is a tree that lists
 //! only the fields that differ from the place above them. So a document from one write needs only
-//! one time. Source: docs/decisions/0095.
+//! one time. Source: docs/design/data-model.md#values.
 
 use std::collections::BTreeMap;
 

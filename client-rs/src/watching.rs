@@ -6,7 +6,7 @@
 //! request can go to any node and can be repeated after a failure. If a cursor has become too old,
 //! the watch starts again by itself: `Restarted`, all content, `CaughtUp`.
 //! Invariant: the watch may skip intermediate states of a key, but never the last one. Source:
-//! docs/decisions/0022.
+//! docs/design/requests.md#watches.
 
 #[cfg(feature = "quic")]
 pub mod part;

@@ -4,7 +4,7 @@
 //   node arrange.mjs MODULE.wasm      rewrites the file
 //
 // Brotli replaces repeated bytes by a reference, which is shorter if the repetition is near. Two
-// steps make more and nearer repetitions (docs/decisions/0141):
+// steps make more and nearer repetitions (docs/design/browser.md#the-download):
 //
 // 1. `renumberLocals` gives equal code equal bytes in all functions. It saves 3 KB.
 // 2. `orderBySimilarity` puts similar functions next to each other. It saves 7 KB.

@@ -49,7 +49,7 @@
 //! - Objects are merged by the code of `shoal_protocol`, as on nodes. A second implementation would
 //!   differ some day, and the page would show a state that the cluster never reaches.
 //!
-//! Source: docs/decisions/0024. Dynamo has no such replica; its clients keep no data.
+//! Source: docs/design/browser.md#writes. Dynamo has no such replica; its clients keep no data.
 
 mod collections;
 mod combined;

@@ -5,7 +5,7 @@
 //! connection at a time. A subscription sends one request after the other
 //! (`shoal_client::watching`). When a connection ends, the replica sends its open writes again on
 //! the next one; other open requests fail with `ConnectionLost`.
-//! Source: docs/decisions/0022, 0024.
+//! Source: docs/design/requests.md#watches, docs/design/browser.md#writes.
 
 mod residency;
 mod subscriptions;

@@ -7,7 +7,7 @@
 //! canonical encoding, which `npm/src/values/object.js` reads. A place is an array of keyspace,
 //! collection and key. Keyspaces are identified by name, so a page continues with the new one if a
 //! keyspace is dropped and created again.
-//! Source: docs/decisions/0024. `npm/src/replica/leader.js` performs the actions.
+//! Source: docs/design/browser.md#writes. `npm/src/replica/leader.js` performs the actions.
 
 mod json;
 

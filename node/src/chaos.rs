@@ -3,7 +3,7 @@
 //! Shape: `storm` draws faults from a seed. `links` keeps the faults of the network, and `pipe`
 //! brings them to the nodes. `recovery` says when a cluster is ready for the next fault, and when
 //! its replicas agree.
-//! Source: docs/decisions/0112-chaos-for-users.md.
+//! Source: docs/design/testing.md#faults-in-real-processes.
 
 pub mod links;
 pub mod pipe;

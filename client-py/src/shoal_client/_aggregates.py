@@ -1,4 +1,4 @@
-"""Combines the aggregates of pages (docs/reference/rules/queries.md#aggregates). A sum is rounded
+"""Combines the aggregates of pages (docs/guides/queries.md#aggregates). A sum is rounded
 once, at the end.
 """
 

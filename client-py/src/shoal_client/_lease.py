@@ -3,7 +3,7 @@
 Shape: one call, `Lease._keep`, acquires, renews and releases a lock. It runs in a thread or task of
 its own, the *keeper*. The holder only tells the keeper that it has left, so no cancellation of the
 holder falls between a request and its response.
-Source: docs/decisions/0062.
+Source: docs/design/requests.md#silent-nodes.
 Invariant: the holder counts its lease from before it asked for it, so the lease ends here before it
 ends at any node.
 """

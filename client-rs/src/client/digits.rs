@@ -4,7 +4,7 @@
 //! the long numbers in all other fields. A number is unchanged if the read had the same `f64` under
 //! the same names. Positions in arrays do not matter, so elements can move. Numbers that share an
 //! `f64` are matched in their order.
-//! Source: docs/reference/rules/documents.md#values-that-are-not-json.
+//! Source: docs/guides/documents.md#values-that-are-not-json.
 //! Invariant: a number of any other type is written as it is, because its caller can see all its
 //! digits.
 

@@ -1,6 +1,6 @@
 //! Users and all groups, as a service sees them. These are rows of the keyspace `access`.
 //!
-//! Source: docs/guides/login.md; docs/decisions/0137-nodes-store-profiles-of-users.md.
+//! Source: docs/guides/login.md; docs/design/login.md#profiles.
 
 use std::str::FromStr;
 

@@ -3,7 +3,7 @@
 //!
 //! Shape: QUIC acknowledges packets at once, however long a request takes. If it does not, a second
 //! handshake probes the node.
-//! Source: docs/decisions/0059-locks.md.
+//! Source: docs/design/wire.md#silent-connections.
 //! Invariant: a connection is closed only if its node responds to the probe and not on the
 //! connection. So a node that only pauses keeps its connections, and the outcomes of their requests
 //! stay known.

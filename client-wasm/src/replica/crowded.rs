@@ -12,7 +12,7 @@
 //!
 //! Invariant: an entry is sent without its session only after that stage is durable. Otherwise the
 //! next page would send the bound form, and report that the write counted once.
-//! Source: docs/decisions/0048.
+//! Source: docs/design/data-model.md#crowded-keys.
 
 use std::time::Duration;
 

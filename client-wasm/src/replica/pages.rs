@@ -5,7 +5,7 @@
 //! little-endian), and then its key, its object and its proofs. A page is one record of the store,
 //! and `npm/src/values/pages.js` reads the same bytes.
 //! Invariant: the bytes of a page never change. A change makes a copy, so pages can be shared.
-//! Source: docs/decisions/0089.
+//! Source: docs/design/browser.md#rows-and-queries.
 
 use std::borrow::Cow;
 use std::ops::{ControlFlow, Range};

@@ -9,7 +9,7 @@
 //!
 //! `followed` grows page by page until it is the whole range. It is less than `listed` only after
 //! the nodes have lost the changes since a cursor. The listed rows then still show, as a cache.
-//! Source: docs/decisions/0161-ranges-grow-by-pages.md.
+//! Source: docs/design/browser.md#subscriptions.
 
 use std::cmp::{max, min};
 

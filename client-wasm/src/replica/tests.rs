@@ -1,5 +1,5 @@
 //! Tests of single rules of the replica. The simulator checks them together, against real nodes
-//! (docs/decisions/0103).
+//! (docs/design/testing.md#browsers).
 
 mod browser;
 mod crowded;

@@ -16,7 +16,7 @@
 //! - A page is read after the cursor was made, so no change falls between them.
 //! - A cursor is never stored before the rows that came with it.
 //!
-//! Source: docs/decisions/0161-ranges-grow-by-pages.md.
+//! Source: docs/design/browser.md#subscriptions.
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;

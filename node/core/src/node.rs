@@ -27,7 +27,7 @@
 //! - The same seed and inputs give the same effects, so that the simulator can repeat a failure.
 //!   The node therefore uses no clock, sockets, files or randomness of the system.
 //! - One thread owns the node. Its rules then need no locks, and the simulator runs exactly the
-//!   code that is deployed (docs/decisions/0152).
+//!   code that is deployed (ARCHITECTURE.md#threads).
 //! - Until the cluster has a layout, every request for data is refused with `not_serving`, because
 //!   no node knows yet which nodes hold a key.
 //!

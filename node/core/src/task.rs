@@ -8,7 +8,7 @@
 //! The coordinator calls `start` once, and `on_result` for each request that the task has started.
 //! The task says through its `TaskContext` what happens next, and counts its memory there. A new
 //! kind gets a variant here and a file of its own. See docs/design/requests.md#tasks and
-//! docs/decisions/0101.
+//! docs/design/requests.md#tasks.
 //!
 //! # Invariants
 //!

@@ -3,7 +3,7 @@
 //! Shape: `Settings` is one layer of settings, all of them optional: a TOML file, environment
 //! variables, or flags. Flags override variables, variables override the file, and the file
 //! overrides the defaults. The result is a `ServerConfig`.
-//! Source: docs/reference/cli.md#a-servers-settings.
+//! Source: docs/reference/settings.md.
 //! Invariants: an unknown key in a file is an error. An unknown `SHOAL_*` variable only causes a
 //! warning, because Kubernetes itself sets some for a service called shoal. Secrets are never
 //! printed: `ServerConfig::show` contains only their number.

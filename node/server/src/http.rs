@@ -2,7 +2,7 @@
 //!
 //! Paths: `/shoal.json` lists the nodes, `/shoal/ws` is a WebSocket with the same frames as a
 //! native client's stream, `/shoal/...` serves the files of the browser client, and `/v1/...` is
-//! the JSON API. Reasons: docs/decisions/0023.
+//! the JSON API. Reasons: docs/design/browser.md#the-connection.
 //! Invariants: a connection without a WebSocket ends at most two minutes after its first byte or
 //! the end of its handshake (`secure`, `connection`), however slowly the other end sends or reads.
 //! It ends sooner if another connection takes its permit. Except for long work (`beside`), all code

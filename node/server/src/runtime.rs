@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Begin with `assembly`, which puts the parts together, and `event_loop`.
-//! Source: docs/decisions/0152-one-thread-decides.md.
+//! Source: ARCHITECTURE.md#threads.
 
 pub(crate) mod acceptor;
 mod assembly;

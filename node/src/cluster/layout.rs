@@ -2,7 +2,7 @@
 //!
 //! A change is accepted once a majority of the nodes stored it. The data moves afterwards, while
 //! all requests are served. `--wait` waits for that, and shows the progress. Source:
-//! docs/reference/cli.md#members.
+//! docs/runbooks/growing.md#changing-the-layout.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

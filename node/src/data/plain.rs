@@ -3,7 +3,7 @@
 //!
 //! Shape: `{collection?, key, value, conflicts?, lifetime?, version?, written_at?, seen_at?}`,
 //! which is a row of `find --json` with times. A deleted key has `"deleted": true` and no `value`.
-//! Source: docs/decisions/0157-plain-rows-have-the-time-of-their-content.md.
+//! Source: docs/design/data-model.md#timestamps.
 
 use std::io;
 

@@ -2,8 +2,8 @@
 //!
 //! Shape: each part recounts its own sums and indexes. `Store::check_invariants` adds what must
 //! hold between the parts.
-//! Source: docs/decisions/0055. Invariant: a check changes nothing, and equal states give the same
-//! violation.
+//! Source: docs/design/testing.md#invariants. Invariant: a check changes nothing, and equal states
+//! give the same violation.
 
 use std::fmt;
 

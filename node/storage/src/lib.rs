@@ -24,7 +24,7 @@
 //! - *partial* row: one that was written over an unreadable row, and may lack its content. A *heal*
 //!   replaces it with the object from other replicas.
 //!
-//! Source: docs/design/storage.md#the-visible-object, docs/decisions/0015.
+//! Source: docs/design/storage.md#the-visible-object, docs/design/storage.md#memtables.
 //! Invariants:
 //! - A caller shows an object, or acknowledges a delta, only once `synced() >= lsn`. Otherwise a
 //!   power failure could take back what a client has seen.

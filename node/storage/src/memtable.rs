@@ -2,8 +2,8 @@
 //! the row's content.
 //!
 //! Shape: an entry holds canonical bytes. They go into a row or a feed unchanged, and take a third
-//! of the memory of the decoded object (docs/decisions/0015). A reader that needs the object
-//! decodes it. An entry with many joins is kept decoded.
+//! of the memory of the decoded object (docs/design/storage.md#memtables). A reader that needs the
+//! object decodes it. An entry with many joins is kept decoded.
 //! Units: `bytes` is the approximate memory of the entries, including allocations and slots of the
 //! map.
 //! Invariants: bytes enter only together with the object that they decode to; the `lsn` of an entry

@@ -2,9 +2,9 @@
 //!
 //! Objects within messages are already canonical bytes (see `object`) and travel as binaries.
 //! Limits: the frame bounds the length; `decode` refuses trailing bytes and nesting deeper than
-//! `DEPTH_MAX`. `rmp-serde` writes messages, and `decoder` reads them (docs/decisions/0027).
-//! Messages of other releases with the same protocol version can be read, too
-//! (docs/formats/evolution.md).
+//! `DEPTH_MAX`. `rmp-serde` writes messages, and `decoder` reads them
+//! (docs/design/wire.md#messages). Messages of other releases with the same protocol version can be
+//! read, too (docs/formats/evolution.md).
 //! Invariant: decoding returns an error for bad input and never panics, because any client can send
 //! any bytes.
 

@@ -1,7 +1,7 @@
 //! The parts of a patch, applied to one JSON value. So a consistent keyspace takes the same patches
 //! as a keyspace that merges.
 //!
-//! Source: docs/reference/rules/documents.md#in-a-consistent-keyspace.
+//! Source: docs/guides/documents.md#in-a-consistent-keyspace.
 //! Invariant: each object or array on the paths of a patch is read once, however many parts it has.
 
 use std::borrow::Cow;

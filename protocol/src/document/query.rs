@@ -3,7 +3,7 @@
 //! Shape: a field has *terms*: its value, each sibling, each element of a set or array, or a
 //! counter's sum. One term must meet all comparisons on a path. The *position* of an object is the
 //! first such term of the order field.
-//! Source: docs/guides/documents.md#queries. `tests/queries.json` has the cases that the browser
+//! Source: docs/guides/queries.md. `tests/queries.json` has the cases that the browser
 //! client must pass, too.
 //! Invariants: each term of `merge(a, b)` is among the `IndexTerms` of `a` or of `b`, unless one is
 //! wild or summed. The work is linear in the size of the object, for each path.

@@ -1,6 +1,7 @@
 //! Requests of operators about the whole cluster: its layout, data movement, and progress.
 //!
-//! Sources: docs/design/layouts.md#publishing-a-layout, docs/reference/cli.md#members.
+//! Sources: docs/design/layouts.md#publishing-a-layout,
+//! docs/runbooks/growing.md#changing-the-layout.
 //! Units: partitions are counted once for each of their holders.
 
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@
 //! comes as soon as there is one, or without changes at the deadline; it contains the cursor for
 //! the next request. So no node keeps state for a client, any node can respond to the next one, and
 //! a slow client gets the newest state of each key instead of a queue.
-//! Source: docs/design/requests.md#watches; Garage's K2V `PollRange`. See docs/decisions/0022.
+//! Source: docs/design/requests.md#watches; Garage's K2V `PollRange`.
 
 mod cursor;
 

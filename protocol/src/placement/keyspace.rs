@@ -1,6 +1,6 @@
 //! The kinds of keyspaces, and their settings.
 //!
-//! Source: docs/decisions/0102.
+//! Source: docs/design/data-model.md#keyspaces.
 //! Invariant: code matches on a kind or asks for one of its properties, so the compiler lists what
 //! a new kind must decide.
 

@@ -1,6 +1,6 @@
 //! Sets and counters give the same results as `Orswot` and `PNCounter` of the `crdts` crate. Its
 //! maps are not compared, because their replicas do not always become equal
-//! (docs/design/data-model.md#why-no-library-for-the-object).
+//! (docs/design/data-model.md#for-objects-and-removals).
 
 use std::collections::BTreeSet;
 

@@ -73,7 +73,7 @@ impl History {
     }
 
     /// Drops the values that lose to a later one, as a replica may
-    /// (docs/decisions/0001-lww-prune.md).
+    /// (docs/design/data-model.md#types).
     pub fn prune(&mut self) {
         let loses = |event: &&Event| {
             event.value().is_some() && !self.field(&event.path).values.contains(event)

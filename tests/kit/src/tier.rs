@@ -4,7 +4,7 @@
 //! `landing` or `release`.
 //! Invariant: a test that does more in a higher tier prints `left out until TIER: TEST: WHAT`.
 //! `scripts/test` reads these lines, and runs only those tests again.
-//! Source: docs/decisions/0054-tests-run-in-tiers.md.
+//! Source: docs/design/testing.md#tiers.
 
 use std::fmt::Display;
 use std::io::Write;

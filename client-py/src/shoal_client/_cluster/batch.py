@@ -2,7 +2,7 @@
 
 Shape: the node sends a line of JSON for each item as soon as it is ready, with its `index`.
 Retries, hedges and deadlines lie above this module, and belong to each call.
-Source: docs/reference/http.md, and docs/decisions/0143.
+Source: docs/reference/http.md, and docs/design/requests.md#python-and-javascript.
 """
 
 from __future__ import annotations

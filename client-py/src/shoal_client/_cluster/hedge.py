@@ -1,6 +1,6 @@
 """Hedged requests: a request that is late also goes to a second node, and the first success wins.
 
-Source: Dean and Barroso, "The Tail at Scale"; docs/decisions/0143.
+Source: Dean and Barroso, "The Tail at Scale"; docs/design/requests.md#python-and-javascript.
 Invariants: at most two attempts of a request are in flight. A write is not reported as refused
 while its other attempt is in flight, because that one may be stored.
 """

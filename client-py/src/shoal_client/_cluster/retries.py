@@ -174,7 +174,7 @@ class Retries(Generic[T]):
 
     def _check_alive(self, node: Node, seconds: float) -> Call[Failure | None]:
         """Checks that a node responds at all, before it gets a write that cannot be repeated at
-        another one (docs/decisions/0062).
+        another one (docs/design/requests.md#silent-nodes).
         """
         if len(self.cluster.balancer.nodes) == 1:
             return None

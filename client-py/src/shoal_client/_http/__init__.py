@@ -2,5 +2,5 @@
 
 Shape: an `Exchange` is a generator of socket operations. `BlockingTransport` and `AsyncTransport`
 only perform those, so both clients share the connections, TLS and proxies.
-Source: docs/decisions/0144.
+Source: docs/design/requests.md#transports.
 """

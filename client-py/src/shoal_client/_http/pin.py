@@ -2,7 +2,7 @@
 pins.
 
 Shape: a node that is asked for `NODE_NAME` sends a chain with its CA. `ssl` cannot verify by a
-hash, so a first handshake only fetches that chain. Source: docs/decisions/0109.
+hash, so a first handshake only fetches that chain. Source: docs/design/security.md#certificates.
 Invariant: requests go only over connections that were verified with the pinned CA.
 """
 

@@ -1,6 +1,6 @@
 //! Counts and aggregates: nodes compute them for each page, and the client combines the pages.
 //!
-//! Source: docs/reference/rules/queries.md#aggregates.
+//! Source: docs/guides/queries.md#aggregates.
 
 use serde::de::DeserializeOwned;
 use shoal_protocol::client::{Cursor, SCAN_LIMIT_MAX};

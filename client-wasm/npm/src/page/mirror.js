@@ -6,7 +6,7 @@
 // 2. For each key with writes in the outbox, the engine reports a reading that includes them.
 // 3. This tab's latest writes, which the engine has not reported yet, are previewed on top.
 //
-// Source: docs/decisions/0089.
+// Source: docs/design/browser.md#rows-and-queries.
 
 import { ShoalError, warn } from '../errors.js';
 import { Observable } from '../observable.js';

@@ -4,7 +4,7 @@
 // Shape: the replica's three tables, and the *inbox* with the writes of tabs that do not lead. The
 // leading tab takes them over. One transaction adds a write to the outbox and removes it from the
 // inbox, so a crash neither loses nor doubles it. The *witness* is stored outside of the database.
-// It shows whether the database is an older copy (docs/decisions/0024).
+// It shows whether the database is an older copy (docs/design/browser.md#writes).
 // Negative keys of the inbox are *fences*, one for each term that was ended (`tabs.js`). A commit
 // adds the fence of its own term and deletes it again, so it fails if the fence exists.
 // Invariant: a transaction that writes makes all its requests at once, without waiting for a

@@ -16,7 +16,7 @@
 // next lock.
 //
 // Invariant: the store refuses the commits of an ended term, because the hung tab may wake up and
-// still believe that it leads. Source: docs/decisions/0025, 0063.
+// still believe that it leads. Source: docs/design/browser.md#tabs.
 
 import { hull } from '../query/range.js';
 

@@ -3,7 +3,7 @@
 // Shape: `Regions` names the nodes that are best by their region. Among those, a key with a weak
 // write and a watch stay at their node, and other requests with data go round robin. Requests
 // without data go to one node, so that a client sees its own changes of keyspaces and indexes.
-// Source: docs/design/requests.md#retries; docs/decisions/0143.
+// Source: docs/design/requests.md#retries; docs/design/requests.md#python-and-javascript.
 
 import { Call } from '../http/call.js';
 import { Affinity } from './transport/affinity.js';

@@ -7,7 +7,8 @@
 // a node to `stayAt`.
 // Invariant: a numbered write that was hedged is never made without its session, because it could
 // then count twice (`keys.js` explains both).
-// Source: docs/design/requests.md#retries; docs/decisions/0142 and 0143.
+// Source: docs/design/requests.md#retries; docs/design/requests.md#transports and
+// docs/design/requests.md#python-and-javascript.
 
 import { ShoalError } from '../errors.js';
 import { Transport, VERDICTS } from '../http/transport.js';

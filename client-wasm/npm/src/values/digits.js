@@ -3,7 +3,7 @@
 // Shape: a number is unchanged if the read had the same double under the same names. Positions in
 // arrays do not matter, so elements can move. Numbers that share a double are matched in their
 // order. An *exact* value is a result of `parseExact`.
-// Source: docs/reference/rules/documents.md#values-that-are-not-json.
+// Source: docs/guides/documents.md#values-that-are-not-json.
 
 import { LONG_NUMBER, MARK, isObject, isText, parse, parseExact, stringify } from './json.js';
 import { exactValues } from './terms.js';

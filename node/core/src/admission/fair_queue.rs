@@ -12,7 +12,8 @@
 //! The order does not depend on the cost of the waiting items. So an item can be charged after it
 //! has run, with its measured cost.
 //!
-//! Source: Goyal, Vin and Cheng, "Start-time Fair Queuing" (1996); docs/decisions/0077.
+//! Source: Goyal, Vin and Cheng, "Start-time Fair Queuing" (1996);
+//! docs/design/admission.md#the-fair-queue.
 //!
 //! Invariants: the items of one tenant leave in order. A flow without items is kept only while it
 //! is in debt.

@@ -3,7 +3,7 @@
 //!
 //! An anti-entropy exchange would find the same keys, and so send them a second time while clients
 //! wait. So this node begins no exchange with such a peer, and puts off the peer's own requests for
-//! roots. Source: Dynamo §4.6, §4.7; docs/decisions/0035.
+//! roots. Source: Dynamo §4.6, §4.7; docs/design/repair.md#hinted-handoff.
 //! Invariants: a node that has lost its store waits for no handoff, and lets no peer wait, because
 //! it cannot serve before its exchanges. No node is put off for longer than `PUT_OFF_MAX`, because
 //! under steady writes the delivery of pending handoffs may never end.

@@ -12,8 +12,8 @@
 //!
 //! Source: Dynamo §4.5 and §6.4; docs/design/admission.md. Shoal differs in two ways. Dynamo
 //! forwards a write to a node of the key's preference list; here the node that receives a request
-//! always coordinates it (docs/decisions/0004). And Dynamo trusts its clients (§2.1), while Shoal
-//! authenticates them and limits what each one may use.
+//! always coordinates it (docs/design/requests.md#any-node-coordinates). And Dynamo trusts its
+//! clients (§2.1), while Shoal authenticates them and limits what each one may use.
 
 pub(super) mod access;
 pub(super) mod accounts;

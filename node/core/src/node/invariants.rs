@@ -1,7 +1,7 @@
 //! Checks the invariants of a whole node: its store, coordinator and proposer, and its memory
 //! accounting.
 //!
-//! Source: docs/decisions/0055. Invariant: the server never runs these checks.
+//! Source: docs/design/testing.md#invariants. Invariant: the server never runs these checks.
 
 use shoal_storage::invariants::Violation;
 

@@ -4,8 +4,8 @@
 //! cluster, so two rules are added:
 //!
 //! - A replica that has lost its store does not vote until it has caught up, and a vote that it
-//!   cast before does not count (docs/decisions/0014). It could otherwise form a majority with a
-//!   replica that has missed a write.
+//!   cast before does not count (docs/design/data-model.md#which-acks-count). It could otherwise
+//!   form a majority with a replica that has missed a write.
 //! - While partitions move, a poll needs a majority under each active layout, so that it overlaps
 //!   with the majorities of both old and new holders. A poll belongs to one cluster view.
 

@@ -11,8 +11,8 @@
 //! reads them by itself (`poll`), and tries again with its next request.
 //!
 //! Invariant: the marks of a cursor are all that another node needs to continue the watch.
-//! Source: docs/design/requests.md#watches, docs/decisions/0022 and 0081; etcd's synced and
-//! unsynced watchers.
+//! Source: docs/design/requests.md#watches and docs/design/requests.md#shared-polls; etcd's synced
+//! and unsynced watchers.
 
 pub(crate) mod cursor;
 mod key_read;

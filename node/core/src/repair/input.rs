@@ -32,7 +32,8 @@ pub struct RepairConfig {
 }
 
 impl Default for RepairConfig {
-    /// See docs/design/repair.md#anti-entropy, and docs/decisions/0072 for the rates.
+    /// See docs/design/repair.md#anti-entropy, and docs/design/repair.md#the-rate-limit for the
+    /// rates.
     fn default() -> Self {
         Self {
             anti_entropy_period_ms: 600_000,

@@ -14,7 +14,7 @@
 //!
 //! Invariant: an author binds a second operation on a key only when the first one is in the row, or
 //! will never be applied.
-//! Source: docs/decisions/0042.
+//! Source: docs/design/requests.md#writes-without-a-session.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

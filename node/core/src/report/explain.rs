@@ -1,7 +1,7 @@
 //! Explains a key: collects every holder's object, and the hints that are kept for a holder.
 //!
 //! Shape: the holders are asked as for a read. All nodes of the area are asked for hints, once for
-//! each holder. Source: docs/reference/cli.md#repair.
+//! each holder. Source: docs/operations/repair.md.
 //! Invariant: a holder that does not respond, or refuses to show its object, is listed with the
 //! reason.
 

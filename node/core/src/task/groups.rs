@@ -7,7 +7,7 @@
 //! read; `gating` has its two tasks. `task` is a request about groups: a series of reads and
 //! proposals. The rules for changes are in `crate::cluster::groups`.
 //!
-//! Source: docs/design/login.md#groups, docs/decisions/0087.
+//! Source: docs/design/login.md#groups.
 //! Invariant: no request about groups uses the cache, so a removed administrator can change
 //! nothing.
 

@@ -9,7 +9,8 @@
 //! that only reads. `recovery` ends those whose coordinator has gone. All three send their requests
 //! in rounds (`round`). On busy keys, the first two wait for a `turn`.
 //!
-//! Source: docs/design/transactions.md#the-coordinator, docs/decisions/0128.
+//! Source: docs/design/transactions.md#the-coordinator,
+//! docs/design/transactions.md#regions-and-dropped-keyspaces.
 //! Invariant: the coordinator stores nothing, so its task may end between any two steps.
 
 mod commit;

@@ -3,7 +3,7 @@
 //!
 //! Shape: every connection between two nodes has one end at an address on which a node listens, so
 //! the other end recognizes its datagrams. Those of clients are never affected.
-//! Source: docs/decisions/0112-chaos-for-users.md.
+//! Source: docs/design/testing.md#faults-in-real-processes.
 //! Invariant: the sockets of a process that has not called `enable` do not pass through this
 //! module.
 

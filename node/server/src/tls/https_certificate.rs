@@ -3,7 +3,7 @@
 //! Shape: the certificate comes from two files (`files`), or the node issues one under an authority
 //! of the cluster (`authority`). An issued certificate names every host under which the node serves
 //! data: the advertised ones, those in `web_origins`, `localhost` and the loopback addresses.
-//! Units: milliseconds of wall time. Choices: docs/decisions/0037.
+//! Units: milliseconds of wall time. Choices: docs/design/security.md#certificates.
 //! Invariant: an issued certificate is replaced long before it expires, without a restart of the
 //! node.
 

@@ -1,6 +1,6 @@
 //! The allocator of releases: jemalloc.
 //!
-//! Source: docs/decisions/0049-freed-memory-goes-back.md.
+//! Source: ARCHITECTURE.md#libraries.
 
 use tikv_jemalloc_ctl::{Access, AsName, epoch};
 use tikv_jemallocator::Jemalloc;

@@ -1,7 +1,7 @@
 //! Recognizes content that only concurrent writes can make. An export has it, but replicas refuse
 //! it from one client.
 //!
-//! Source: docs/decisions/0097-every-export-imports.md.
+//! Source: docs/design/backups.md#restoring-what-merges-have-made.
 
 use shoal_protocol::object::View;
 

@@ -4,7 +4,7 @@
 //! Shape: the command gets a process group of its own. In such a group it could not read from a
 //! terminal, so there it stays in the group of this process. On Linux this process adopts orphans,
 //! and finds the processes of all groups in `/proc`.
-//! Source: docs/reference/rules/consistent.md#locked-commands.
+//! Source: docs/guides/consistent.md#locked-commands.
 
 use std::io::{self, IsTerminal};
 use std::os::unix::process::ExitStatusExt;

@@ -1,6 +1,7 @@
 //! The name and the address of a user, by which operators find the user's id.
 //!
-//! Shape: JSON under the key `profile:ID` of the keyspace `access`. Source: docs/decisions/0137.
+//! Shape: JSON under the key `profile:ID` of the keyspace `access`. Source:
+//! docs/design/login.md#profiles.
 //! Invariant: no request is allowed or refused because of a profile.
 
 use serde::{Deserialize, Serialize};

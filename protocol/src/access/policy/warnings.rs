@@ -1,6 +1,6 @@
 //! Finds the grants of a valid policy that probably allow more than its author wants.
 //!
-//! Source: docs/reference/rules/policy.md#warnings.
+//! Source: docs/guides/login.md#warnings.
 
 use super::template::{PolicySection, Template};
 use super::{ADMIN_ROLE, Policy};

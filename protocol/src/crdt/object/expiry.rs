@@ -5,7 +5,7 @@
 //! loses everything else. A value in a map field is emptied in every keyspace. It also keeps the
 //! time of its expiry, at which its `edits` end. Sweeps drop surplus removal `marks` in the same
 //! pass.
-//! Source: docs/decisions/0044.
+//! Source: docs/design/data-model.md#values.
 //! Invariants: merging an object with its expired form gives the expired form. A reader whose time
 //! has reached the expiry sees no difference.
 

@@ -19,7 +19,7 @@
 //! the dots that the object has seen, because its body already reflects their removal. A small
 //! (*light*) map is settled by every merge, and a large one now and then. The encoding is always
 //! settled, so an object that has missed no write stores nothing here.
-//! Source: docs/decisions/0039.
+//! Source: docs/design/data-model.md#removals.
 //! Invariants: no context is empty; no live dot is gone from its place.
 
 use crate::causality::{Context, Dot};

@@ -5,7 +5,7 @@
 //! drops them after each merge. Their dots stay in the context, which makes this an ordinary
 //! removal that spreads to the other replicas.
 //!
-//! Source: docs/decisions/0001-lww-prune.md. Dynamo §6 calls this "timestamp based reconciliation".
+//! Source: docs/design/data-model.md#types. Dynamo §6 calls this "timestamp based reconciliation".
 
 use crate::causality::Context;
 use crate::object::Object;

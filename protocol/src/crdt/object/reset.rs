@@ -4,7 +4,7 @@
 //! Shape: a cell has only its actor's totals, and a sum only those of many actors. A reset of a
 //! part of them is exact only if its client names the amount, and no other reset of a part can
 //! overlap with it.
-//! Source: docs/decisions/0058.
+//! Source: docs/design/data-model.md#timestamps.
 
 use crate::causality::Context;
 use crate::id::Actor;

@@ -2,7 +2,7 @@
 //!
 //! Shape: each row has `Subtotals`, which merge into those of a range, a page and the whole result.
 //! They are computed from the document as a read shows it, so a field with siblings counts once.
-//! Source: docs/reference/rules/queries.md#aggregates.
+//! Source: docs/guides/queries.md#aggregates.
 //! Invariant: sums are exact, so their value does not depend on how rows are divided into pages.
 
 use std::cmp::Ordering;

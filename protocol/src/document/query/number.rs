@@ -5,7 +5,7 @@
 //!
 //! Shape: 0.DIGITS × 10^e is two bytes of `BIAS + e`, the digits in ASCII without zeros at either
 //! end, and a zero byte. A negative number has all these bits inverted. Source:
-//! docs/decisions/0094-queries-are-exact.md.
+//! docs/design/queries.md#promises.
 //! Invariant: equal values have equal bytes.
 
 use std::fmt;

@@ -2,7 +2,7 @@
 //!
 //! Shape: as in MongoDB, objects and arrays on the way to a field stay, and an array keeps only its
 //! objects.
-//! Source: docs/reference/rules/queries.md#selecting-fields.
+//! Source: docs/guides/queries.md#selecting-fields.
 //! Invariant: a selected value has the text that a read shows.
 
 use std::collections::BTreeMap;

@@ -12,7 +12,7 @@
 //! A sender that has read the key and found it crowded begins at step 2.
 //! Invariants: an addition counts twice only if its key is crowded and an attempt had an unknown
 //! outcome. A write that may be stored is never reported as refused.
-//! Source: docs/design/data-model.md#crowded-keys and docs/design/data-model.md#dates.
+//! Source: docs/design/data-model.md#crowded-keys and docs/design/data-model.md#timestamps.
 
 use super::{Operate, Written};
 use crate::error::RequestError;

@@ -3,7 +3,7 @@
 //! Shape: in an expiring keyspace every write, also a delete, is one dated register value that
 //! expires within `ttl_max_s`. So all values that a write can hide expire soon after it, and then
 //! its row is not needed any more.
-//! Source: docs/decisions/0046.
+//! Source: docs/design/data-model.md#expiring-keyspaces.
 //! Invariant: a value that `check_delta` accepts has expired at the `row_end` of every value that
 //! wins over it.
 

@@ -8,7 +8,8 @@
 //! so in a history of days the cluster has purged the tombstones that they missed.
 //! Rules: those of the ledger. In the end no write is pending, and each copy shows what the cluster
 //! shows.
-//! Source: docs/decisions/0103. Invariant: browsers draw their steps from generators of their own.
+//! Source: docs/design/testing.md#browsers. Invariant: browsers draw their steps from generators of
+//! their own.
 
 mod device;
 mod ledger;

@@ -253,7 +253,7 @@ impl History {
             world.find("honest reads", "the sealed context is not the object's");
         }
         // Even a write with all acks can be missing on an older disk
-        // (docs/reference/guarantees.md#without-a-majority).
+        // (docs/runbooks/split-network.md#writing-without-a-majority).
         let is_relaxed = weak || get.r == Some(1) || (space.w == 1 && needed == 1);
         let nothing = Context::default();
         let floor = if is_relaxed && world.has_unchecked_disk() { &nothing } else { read.floor };

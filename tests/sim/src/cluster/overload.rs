@@ -6,7 +6,7 @@
 //! retry.
 //! Units: virtual time. The figures compare schedulers; they do not predict the speed of a real
 //! node.
-//! Source: docs/decisions/0083.
+//! Source: docs/design/testing.md#fairness.
 
 mod driver;
 mod requests;

@@ -4,7 +4,7 @@
 //! silent in turn: its process stands still, it cannot be reached, or it receives everything and
 //! its responses are lost. Rules: every addition is acknowledged, and the counter shows each of
 //! them once.
-//! Source: docs/decisions/0042. Units: virtual time.
+//! Source: docs/design/requests.md#writes-without-a-session. Units: virtual time.
 
 use std::time::Duration;
 

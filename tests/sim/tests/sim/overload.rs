@@ -18,7 +18,7 @@ const FIRST: [&str; 8] = [
     "hang-ups",
 ];
 /// The most idle time of the workloads that keep no single device 95 % busy; see
-/// docs/decisions/0083.
+/// docs/design/testing.md#fairness.
 const UNSATURATED: [(&str, f64); 4] =
     [("merges", 0.2), ("queries", 0.15), ("amplified-deletes", 0.15), ("conditional", 0.2)];
 

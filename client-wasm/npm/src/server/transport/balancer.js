@@ -4,7 +4,7 @@
 // Shape: the calls that can share a batch all get the same node until the end of the current *turn*
 // of the event loop.
 // Invariant: if all breakers are open, all nodes count, so a request always gets one.
-// Source: docs/decisions/0143.
+// Source: docs/design/requests.md#python-and-javascript.
 
 export class Balancer {
   #health;

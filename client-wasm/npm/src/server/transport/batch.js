@@ -4,7 +4,7 @@
 // node sends one line for each item as soon as that is ready. This lies below the retries, so each
 // call keeps its deadline, its signal and its error.
 // Invariant: a call that stops waiting does not end the batch of the others.
-// Source: docs/reference/http.md; docs/decisions/0143.
+// Source: docs/reference/http.md; docs/design/requests.md#python-and-javascript.
 
 import { ShoalError } from '../../errors.js';
 import { errorOf, foreign, readResponse, unreachable } from '../../http/transport.js';

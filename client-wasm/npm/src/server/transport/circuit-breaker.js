@@ -2,7 +2,8 @@
 //
 // Shape: a probe is a real request. It is due after a pause, which doubles with each probe. Any
 // attempt that the node serves in its usual time closes the breaker.
-// Units: milliseconds of `performance.now()`. Source: Nygard, "Release It!"; docs/decisions/0143.
+// Units: milliseconds of `performance.now()`. Source: Nygard, "Release It!";
+// docs/design/requests.md#python-and-javascript.
 
 const PAUSE_FIRST_MS = 1000;
 // This is shorter than the life of an idle connection. Otherwise each probe would need a handshake,

@@ -4,7 +4,8 @@
 // overtaken by hedges without responding in between, or is much slower than another node of its
 // region several times in a row.
 // Invariant: a node is slow only in comparison with others, so an overload of all is no fault.
-// Units: milliseconds of `performance.now()`. Source: docs/decisions/0143.
+// Units: milliseconds of `performance.now()`. Source:
+// docs/design/requests.md#python-and-javascript.
 
 import { CircuitBreaker } from './circuit-breaker.js';
 import { Latencies } from './latency.js';

@@ -5,7 +5,8 @@
 // - `secondNode()`, which returns the node for a hedge, or nothing;
 // - `isDecisive(error)`: whether an error makes the other attempt needless.
 // Invariant: the attempt that loses is cancelled, so it keeps no process alive.
-// Source: Dean and Barroso, "The Tail at Scale" (2013); docs/decisions/0143.
+// Source: Dean and Barroso, "The Tail at Scale" (2013);
+// docs/design/requests.md#python-and-javascript.
 
 import { HedgeBudget } from './budget.js';
 import { CancellableCall } from './cancellable.js';

@@ -4,7 +4,7 @@
 // the regions that the URL leads to are added, and those of a confined keyspace.
 // Invariants: the given addresses are always kept. A learned one is used only after the expected
 // node has responded there over TLS, so no token goes to a server that nothing vouches for.
-// Source: docs/formats/web.md; docs/decisions/0143.
+// Source: docs/formats/web.md; docs/design/requests.md#python-and-javascript.
 
 import { normalize } from './cluster-url.js';
 

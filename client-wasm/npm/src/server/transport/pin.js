@@ -1,7 +1,8 @@
 // The trust in the CA that a `shoal://` URL pins, in Node.js.
 //
 // Shape: a node that is asked for `NODE_NAME` sends a chain with its CA. `node:tls` cannot verify
-// by a hash, so a first handshake only fetches that chain. Source: docs/decisions/0109.
+// by a hash, so a first handshake only fetches that chain. Source:
+// docs/design/security.md#certificates.
 // Invariant: requests go only over connections that were verified with the pinned CA.
 
 import { ShoalError } from '../../errors.js';

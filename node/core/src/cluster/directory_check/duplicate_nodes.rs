@@ -6,7 +6,7 @@
 //! forms no cluster and connects to no node until `REFUSED_FOR` has passed without a refusal. So a
 //! second copy of a deployment, with empty or with copied disks, does not change the first one.
 //! (`copied_directories` covers those that get past this check and then claim the same store.)
-//! Source: docs/decisions/0040.
+//! Source: docs/design/membership.md#two-processes-of-one-node.
 //! Invariants: a confirmed process that is linked to a majority (`is_majority`) ignores refusals.
 //! After a node has confirmed one process, it accepts another one only if the first has given that
 //! confirmation up or cannot be asked.

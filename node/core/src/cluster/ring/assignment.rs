@@ -15,7 +15,7 @@
 //!
 //! Source: successive shortest paths (Busacker & Gowen 1960). Giving up a replica has a negative
 //! cost, so paths are found by Bellman-Ford with a queue. A stable matching would be simpler, but
-//! moves more data when most nodes are full (docs/decisions/0013).
+//! moves more data when most nodes are full (docs/design/layouts.md#placement).
 //!
 //! Invariants: the owners of a partition are different nodes, at most the zone cap in one zone. The
 //! result is a pure function of scores, shares and zones.

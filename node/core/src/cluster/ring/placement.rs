@@ -11,7 +11,7 @@
 //!    staying as close to the scores as it can. If the limits cannot be met, some nodes exceed
 //!    them.
 //!
-//! Source: Dynamo §4.3; docs/design/layouts.md#placement; docs/decisions/0013.
+//! Source: Dynamo §4.3; docs/design/layouts.md#placement.
 //!
 //! Invariants: a partition's primaries are different nodes, and no zone has more of them than its
 //! cap. The lists depend only on the nodes, N and the number of partitions, not on earlier layouts.

@@ -15,7 +15,7 @@
 //! new set pulls from every old one.
 //!
 //! Source: docs/design/layouts.md#rebalancing. A layout is retired as a whole
-//! (docs/decisions/0019).
+//! (docs/design/layouts.md#rebalancing).
 //!
 //! Invariant: it plays no role here which nodes can be reached.
 

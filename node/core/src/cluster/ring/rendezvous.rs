@@ -14,7 +14,7 @@
 //! because floating-point libraries can round differently, and all nodes must rank alike.
 //!
 //! Source: Schindelhauer & Schomaker 2005 (weighted rendezvous); McKay, Beckman & Conover 1979 (one
-//! draw from each of equal parts); docs/decisions/0013.
+//! draw from each of equal parts); docs/design/layouts.md#placement.
 //!
 //! Invariant: a node's scores do not depend on any other node.
 

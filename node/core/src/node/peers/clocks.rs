@@ -24,7 +24,7 @@
 //! process's monotonic clock showed zero. The offset stays the same while a clock runs, so clocks
 //! can be compared at any time, and any change means that the clock was set.
 //!
-//! Source: docs/decisions/0041.
+//! Source: docs/design/membership.md#clocks.
 //!
 //! Invariant: the time of an earlier majority only selects among clocks, and is never used itself.
 //! It advances with the monotonic clock, which stands still while a machine is suspended.

@@ -1,7 +1,7 @@
 //! The conditions of a query on `__key__`.
 //!
 //! Shape: they narrow the range of the scan, or name the only keys to read.
-//! Source: docs/reference/rules/queries.md#conditions.
+//! Source: docs/guides/queries.md#conditions.
 
 use bytes::Bytes;
 use shoal_protocol::client::Scan;

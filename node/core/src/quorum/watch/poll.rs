@@ -19,7 +19,7 @@
 //! Invariants: the mark of a replica passes a changed key only after that key was read from that
 //! replica, so the client never misses the last state of a key. A returned object contains every
 //! write that W replicas had acknowledged before.
-//! Source: docs/design/requests.md#watches, docs/decisions/0022.
+//! Source: docs/design/requests.md#watches.
 
 mod reading;
 

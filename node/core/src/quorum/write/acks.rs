@@ -10,7 +10,7 @@
 //! has a newer store.
 //!
 //! Invariant: an ack that is void at some moment never counts later.
-//! Source: docs/decisions/0014.
+//! Source: docs/design/data-model.md#which-acks-count.
 
 use std::collections::BTreeMap;
 

@@ -16,7 +16,7 @@
 //!
 //! Invariants: if several replicas have bound the operation, only one delta is ever applied. If
 //! this node's replica may have minted it, no other replica is asked to bind it.
-//! Source: docs/decisions/0042.
+//! Source: docs/design/requests.md#writes-without-a-session.
 
 use bytes::Bytes;
 use shoal_protocol::causality::Context;

@@ -1,8 +1,8 @@
 //! `/v1/me`: tells a caller its user id, which a page needs for the names of its collections and
 //! keys, and stores the user's profile.
 //!
-//! Source: docs/decisions/0137. Invariant: no response waits for the write of a profile, or fails
-//! with it.
+//! Source: docs/design/login.md#profiles. Invariant: no response waits for the write of a profile,
+//! or fails with it.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,5 +1,5 @@
 //! Reads a table: CSV (RFC 4180), and the dialects that databases write. Choices:
-//! docs/decisions/0061.
+//! docs/design/backups.md#alternatives.
 //!
 //! Shape: a column without a name is called by its number, and left out where it is empty. Empty
 //! rows are skipped.

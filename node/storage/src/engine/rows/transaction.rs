@@ -51,7 +51,7 @@ pub(super) struct Usage {
 
 impl Transaction {
     /// Begins a transaction that lets the file be opened without a long repair after a crash
-    /// (docs/decisions/0011).
+    /// (docs/design/storage.md#rows).
     pub(super) fn begin(database: &Database) -> Result<Self, StoreFailure> {
         let mut raw = database.begin_write().map_err(failed)?;
         raw.set_quick_repair(true);

@@ -89,7 +89,7 @@ impl HotDocument {
     }
 
     /// Returns whether the fields are the same, whichever losing values the replicas have pruned
-    /// (decision 1).
+    /// (docs/design/data-model.md#types).
     fn is_determined(&self) -> bool {
         let mut pruned = self.model.clone();
         pruned.merge(&self.pruned);

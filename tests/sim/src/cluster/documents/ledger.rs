@@ -203,7 +203,7 @@ impl Document {
         live.extend((additions != 0).then(|| ((field.into(), sum.to_string()), additions)));
 
         // If the winner was removed, replicas may or may not have dropped each loser before
-        // (decision 1).
+        // (docs/design/data-model.md#types).
         candidates.sort_by_key(|(rank, _)| *rank);
         match candidates.pop() {
             Some((_, Some(winner))) => vec![winner],

@@ -1,7 +1,7 @@
 //! The sum, the minimum and the maximum that the pages of a count may report together.
 //!
 //! Rule: each lies between the least and the greatest that the readings allow. Without siblings and
-//! open writes, these are equal. Source: docs/reference/rules/queries.md#aggregates.
+//! open writes, these are equal. Source: docs/guides/queries.md#aggregates.
 
 use std::cmp::Reverse;
 

@@ -90,7 +90,8 @@ impl Application<'_> {
         let world = &mut self.sim.world;
         let document = &mut self.documents[index];
         // With `w` = 1, a node whose read fails binds the write to what one replica has, and the
-        // ledger cannot know what that is (docs/reference/guarantees.md#without-a-majority).
+        // ledger cannot know what that is
+        // (docs/runbooks/split-network.md#writing-without-a-majority).
         if document.spec.class.w == 1 && document.spec.class.n > 1 {
             return;
         }

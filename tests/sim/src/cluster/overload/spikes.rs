@@ -4,7 +4,7 @@
 //! clients behave like plain HTTP libraries: they close their connection long before the deadline,
 //! and try again at once, also after `overloaded`. So they send twice the capacity for as long as
 //! their attempts fail.
-//! Source: docs/decisions/0114.
+//! Source: docs/design/testing.md#fairness.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,7 +1,7 @@
 //! The hostile workloads: one for each way in which a client can use up a resource of a node.
 //!
-//! Invariant: a workload is never weakened. The figures of docs/decisions/0083 must stay
-//! comparable.
+//! Invariant: a workload is never weakened. The figures of docs/design/testing.md#fairness must
+//! stay comparable.
 
 use std::time::Duration;
 

@@ -7,7 +7,7 @@
 //! Units: the times are guesses for a machine that is about six times slower than a real one, so
 //! that a few thousand requests a second saturate it. With shorter times, a test would have to
 //! simulate more requests to cause an overload. With longer ones, timeouts would fire in a cluster
-//! that is not overloaded. Source: docs/decisions/0083.
+//! that is not overloaded. Source: docs/design/testing.md#fairness.
 
 use std::time::Duration;
 

@@ -35,7 +35,7 @@ pub(super) struct Host {
     pub(super) skew_ms: i64,
     /// How far the files can be trusted after a disk failure. Here the machine
     /// remembers this until it loses power. A real process that is killed before it reopened its
-    /// store would not know it; docs/decisions/0009 describes this gap.
+    /// store would not know it; docs/design/storage.md#failures describes this gap.
     pub(super) doubt: Doubt,
     /// Factor by which the disk is slower than usual.
     pub(super) slow_disk: u32,

@@ -3,7 +3,7 @@
 //! Shape: a wrong sum or index stays wrong for a while, so a check after every few events finds it.
 //! `World::inspect` adds one after each fault and at the end of a history. A check draws no random
 //! number, and leaves nothing in the trace.
-//! Source: docs/decisions/0055.
+//! Source: docs/design/testing.md#invariants.
 
 use super::World;
 
@@ -17,7 +17,8 @@ impl World {
             let is_still = self.hosts[node].still_until >= self.now;
             let overdue = if is_still { 0 } else { process.clients.overdue(self.now) };
             // Second processes with empty disks that meet each other before any original form a
-            // cluster of their own. No original may ever belong to it (decision 40).
+            // cluster of their own. No original may ever belong to it
+            // (docs/design/membership.md#two-processes-of-one-node).
             let formed = process.node.founding().filter(|_| node < self.profile.machines());
             if overdue > 0 {
                 self.find(

@@ -265,7 +265,7 @@ impl World {
     pub(super) fn halt(&mut self, node: usize) {
         self.count("halts");
         // An error while the last process closes its files would stay unnoticed;
-        // docs/decisions/0009 describes this gap.
+        // docs/design/storage.md#failures describes this gap.
         self.hosts[node].disk.calm();
         self.end(node);
     }

@@ -246,7 +246,7 @@ impl World {
     }
 
     /// Returns whether a second process has started before the first one served. Then either may
-    /// stay (docs/decisions/0040).
+    /// stay (docs/design/membership.md#two-processes-of-one-node).
     pub const fn has_early_duplicate(&self) -> bool {
         self.stale.has_early_duplicate
     }
