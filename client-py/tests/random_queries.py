@@ -1,7 +1,7 @@
 """Random queries on real data, and the rows that SQLite finds for them. `scripts/setup datasets`
 installs the data.
 
-The SQL expresses the rules of docs/guides/documents.md, and shares no code with Shoal: SQLite
+The SQL expresses the rules of docs/guides/queries.md, and shares no code with Shoal: SQLite
 parses the JSON, compares and sorts. Python only adds decimals, which SQLite would round, and cuts
 out selected fields.
 As a program, `random_queries.py COUNT` prints

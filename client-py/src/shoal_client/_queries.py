@@ -94,7 +94,7 @@ class Queries:
         level: Level | None = None,
     ) -> Pages[Document]:
         """Yields the documents and JSON values that meet all conditions of `where`, as fresh as a
-        quorum read (docs/guides/documents.md).
+        quorum read (docs/guides/queries.md).
 
         `where` has up to 16 conditions, such as
         `{"done": False, "due": {"ge": 1, "lt": 20}, "customer.city": {"in": ["Oslo"]}}`. The

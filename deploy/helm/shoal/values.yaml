@@ -44,7 +44,7 @@ clusterDomain: cluster.local
 # https://db.example.com. Their hosts are added to the nodes' certificates.
 webOrigins: []
 
-# Further settings of the nodes (docs/reference/cli.md), such as `log_format: json`.
+# Further settings of the nodes (docs/reference/settings.md), such as `log_format: json`.
 settings: {}
 
 nodeSelector: {}

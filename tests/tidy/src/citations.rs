@@ -1,9 +1,9 @@
 //! Citations: all files, sections and tests that comments and pages refer to must exist.
 //!
 //! Shape: in Markdown, a citation is a link. In all other files it is a path from the root, such as
-//! `docs/design/layouts.md#placement`; in Rust only comments are searched. A decision can be cited
-//! by its number alone, as in `docs/decisions/0014`. The pages in docs/design also name the tests
-//! of their rules. Source for the names of sections: the anchors that GitHub makes from headings.
+//! `docs/design/layouts.md#placement`; in Rust only comments are searched. The pages in docs/design
+//! also name the tests of their rules. Source for the names of sections: the anchors that GitHub
+//! makes from headings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,11 +48,11 @@ impl<'a> Repository<'a> {
 
     fn has(&self, citation: &str) -> bool {
         let (path, section) = citation.split_once('#').unwrap_or((citation, ""));
-        let is_folder_or_number =
-            |file: &str| file.strip_prefix(path).is_some_and(|rest| rest.starts_with(['/', '-']));
+        let is_inside =
+            |file: &str| file.strip_prefix(path).is_some_and(|rest| rest.starts_with('/'));
         match self.files.get(path) {
             Some(sections) => section.is_empty() || sections.contains(section),
-            None => section.is_empty() && self.files.keys().any(|file| is_folder_or_number(file)),
+            None => section.is_empty() && self.files.keys().any(|file| is_inside(file)),
         }
     }
 }
@@ -73,11 +73,10 @@ fn citations(File { path, text, comments, .. }: &File<'_>) -> Vec<(usize, String
 fn paths(text: &str, first_line: usize) -> impl Iterator<Item = (usize, String)> {
     let is_part = |c: char| c.is_alphanumeric() || matches!(c, '/' | '.' | '_' | '-' | '#');
     let is_citation = |word: &&str| {
-        let (folder, name) = word.rsplit_once('/').unwrap_or(("", word));
+        let name = word.rsplit_once('/').map_or(*word, |(_, name)| name);
         let is_page = name.starts_with(char::is_uppercase) && name.contains(".md");
         // Other words that begin like this are addresses in the keyspace `docs`.
-        let is_in_docs =
-            word.starts_with("docs/") && (name.contains('.') || folder == "docs/decisions");
+        let is_in_docs = word.starts_with("docs/") && name.contains('.');
         let is_from_root = !["/", "./", "../"].iter().any(|start| word.starts_with(start));
         is_in_docs || (is_page && is_from_root)
     };
@@ -162,7 +161,6 @@ mod tests {
         let page = "# Rings\n## What's a ring?\n```\n# no heading\n```\n";
         let files = [
             ("docs/design/rings.md", page),
-            ("docs/decisions/0007-rings.md", ""),
             ("tests/ring.rs", "fn a_ring_has_no_end() {}"),
             (path, text),
         ];
@@ -172,14 +170,9 @@ mod tests {
 
     #[test]
     fn a_comment_that_cites_a_missing_file_or_section_is_found() {
-        let code = "//! Source: docs/design/rings.md#whats-a-ring, docs/decisions/0007.\n// See docs/design/rings.md.\n";
+        let code = "//! Source: docs/design/rings.md#whats-a-ring.\n// See docs/design/rings.md.\n";
         assert_eq!(found("node/core/src/cluster/ring.rs", code), Vec::<String>::new());
-        for dead in [
-            "docs/design/rings.md#no-heading",
-            "docs/design/squares.md",
-            "docs/decisions/0008",
-            "RINGS.md",
-        ] {
+        for dead in ["docs/design/rings.md#no-heading", "docs/design/squares.md", "RINGS.md"] {
             let expected =
                 format!("node/core/src/cluster/ring.rs:2: `{dead}` is not a file or section");
             assert_eq!(
@@ -201,7 +194,8 @@ mod tests {
 
     #[test]
     fn a_link_to_a_missing_file_or_section_is_found() {
-        let good = "# A\n[a](#a) [b](design/rings.md#rings) [c](decisions) [d](https://example.org/x.md)\n";
+        let good =
+            "# A\n[a](#a) [b](design/rings.md#rings) [c](design) [d](https://example.org/x.md)\n";
         assert_eq!(found("docs/a.md", good), Vec::<String>::new());
         for dead in ["#b", "rings.md", "../design/rings.md", "design/rings.md#squares"] {
             assert_eq!(found("docs/a.md", &format!("# A\n[a]({dead})\n")).len(), 1, "{dead}");

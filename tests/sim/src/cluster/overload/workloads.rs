@@ -1,7 +1,7 @@
 //! The hostile workloads: one for each way in which a client can use up a resource of a node.
 //!
-//! Invariant: a workload is never weakened. The figures of docs/design/testing.md#fairness must
-//! stay comparable.
+//! Invariant: a workload is never weakened. Its figures (docs/design/testing.md#fairness) must
+//! stay comparable between commits.
 
 use std::time::Duration;
 
