@@ -107,7 +107,7 @@ pub struct Settings {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub advertise_client: Option<Vec<String>>,
     /// Number of threads for connections, beside the main thread [default: 0 with fewer than four
-    /// processors, otherwise 2 to 4].
+    /// CPUs, otherwise 2 to 4].
     #[arg(long, value_name = "COUNT")]
     pub io_threads: Option<u8>,
     /// How long the node still serves after SIGTERM while `/readyz` fails, so that load balancers

@@ -117,7 +117,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
     /// Create the keyspace, with the settings below. Unless it is consistent, the input is then
-    /// sorted and loaded several times as fast, on all processors. Needs the grant `admin:*`.
+    /// sorted and loaded several times as fast, on all CPUs. Needs the grant `admin:*`.
     #[arg(long, requires = "resolution", conflicts_with_all = ["resume", "dry_run"], help_heading = "New keyspace")]
     create: bool,
     #[command(flatten, next_help_heading = "New keyspace")]

@@ -61,7 +61,7 @@ pub(crate) struct Named {
     /// The user or program that it is for. A session can continue with another token of the same
     /// name.
     name: String,
-    /// A right that it gives: read, create, delete, write or admin, then `:KEYSPACE`,
+    /// A right that it gives: read, insert, create, delete, write or admin, then `:KEYSPACE`,
     /// `:KEYSPACE/COLLECTION` or `:*`. Can be repeated.
     #[arg(long = "grant", value_name = "RIGHT:WHERE", required = true)]
     grants: Vec<Grant>,

@@ -58,7 +58,7 @@ pub(crate) struct UploadArgs {
     /// The media type, such as image/jpeg.
     #[arg(long = "type", value_name = "TYPE", default_value = "application/octet-stream")]
     media_type: String,
-    /// Let the id begin with this text.
+    /// Let the id begin with this string.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
 }
@@ -75,7 +75,7 @@ pub(crate) struct FileArgs {
 pub(crate) struct PrefixArgs {
     #[command(flatten)]
     collection: FileCollection,
-    /// Only files whose ids begin with this text.
+    /// Only files whose ids begin with this string.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
 }

@@ -32,7 +32,7 @@ pub(crate) struct Args {
     /// Add to a counter or whole number; negative to subtract. Can be repeated.
     #[arg(long, value_name = "PATH=AMOUNT", value_parser = addition)]
     add: Vec<(String, i64)>,
-    /// Add a text or whole number to a set. Can be repeated.
+    /// Add a string or whole number to a set. Can be repeated.
     #[arg(long, value_name = "PATH=ELEMENT", value_parser = element)]
     set_add: Vec<(String, Element)>,
     /// Remove an element from a set. Can be repeated.

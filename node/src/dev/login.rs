@@ -51,7 +51,7 @@ pub(super) struct DevTokenArgs {
     /// Name of the issuer in the policy [default: the first one by name].
     #[arg(long, value_name = "NAME")]
     issuer: Option<String>,
-    /// Add or replace a claim. A value that is not JSON is a text.
+    /// Add or replace a claim. A value that is not JSON is a string.
     #[arg(long, value_name = "NAME=VALUE", value_parser = claim)]
     claim: Vec<(String, Json)>,
 }

@@ -230,7 +230,7 @@ limits! {
     link_stalled_ms_max: link.stalled_ms_max, "MS", DAY_MS;
     /// Memory for objects: those that are not in the rows file yet, and the cache.
     memory_bytes_max: node.storage.bytes, "BYTES", usize::MAX;
-    /// Largest size of the write-ahead log. From half of it on, its objects are moved to the rows
+    /// Largest size of the write-ahead log. From 50 % of it on, its objects are moved to the rows
     /// file; beyond that, writes get backpressure.
     wal_bytes_max: node.storage.wal_bytes, "BYTES", usize::MAX;
     /// Maximum bytes of hints for one unreachable node. Beyond that, this node accepts no more
@@ -246,7 +246,7 @@ limits! {
     page_cache_bytes_max: disk.page_cache_bytes, "BYTES", usize::MAX;
     /// Free disk space below which clients' writes fail with `disk_full`.
     disk_reserve_bytes: disk.reserve_bytes, "BYTES", usize::MAX;
-    /// Size of a collection from which `shoal status` warns of it. By default a quarter of the
+    /// Size of a collection from which `shoal status` warns of it. By default 25 % of the
     /// disk, at most 32 GiB.
     collection_warning_bytes: node.collection_warning_bytes, "BYTES", usize::MAX;
     /// Time from which a request gets into the slow log.

@@ -47,7 +47,7 @@ pub(crate) struct Args {
     /// choice.
     #[arg(long = "keyspace", value_name = "NAME", value_parser = name)]
     keyspaces: Vec<KeyspaceName>,
-    /// Partitions to read at a time, each on a thread of its own [default: the processors, from 4
+    /// Partitions to read at a time, each on a thread of its own [default: the CPUs, from 4
     /// to 32].
     #[arg(long, value_name = "COUNT", default_value_t = jobs::default_count(), hide_default_value = true, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,

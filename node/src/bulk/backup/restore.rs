@@ -75,7 +75,7 @@ pub(crate) struct Args {
     /// keyspace with --ttl-max they begin a new life instead.
     #[arg(long)]
     without_expiry: bool,
-    /// Threads that write records, each with 4 MiB of them in flight [default: the processors, from
+    /// Threads that write records, each with 4 MiB of them in flight [default: the CPUs, from
     /// 4 to 32].
     #[arg(long, value_name = "COUNT", default_value_t = jobs::default_count(), hide_default_value = true, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,

@@ -32,7 +32,7 @@ pub(super) enum Blank {
     /// Every empty cell is null, also in quotes.
     #[serde(rename = "q")]
     Quoted,
-    /// An empty cell is null, but in quotes it is a text.
+    /// An empty cell is null, but in quotes it is a string.
     #[serde(rename = "u")]
     Unquoted,
     /// Only `\N` is null.

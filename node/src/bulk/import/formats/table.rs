@@ -29,8 +29,8 @@ pub(super) struct TableOptions {
     /// is refused].
     #[arg(long, value_enum)]
     escape: Option<Escape>,
-    /// Which empty cells are null; the others are texts [default: the last of these kinds that the
-    /// table has].
+    /// Which empty cells are null; the others are strings [default: the last of these kinds that
+    /// the table has].
     #[arg(long, value_enum)]
     null: Option<Blank>,
     /// The table has no header; its columns are called 1, 2, 3 and so on.
