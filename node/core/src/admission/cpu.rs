@@ -13,7 +13,7 @@
 //! A *loop iteration* is everything that the host passes in with the same `now`. Its messages leave
 //! at its end.
 //!
-//! Units: nanoseconds. Source: docs/design/admission.md#processor.
+//! Units: nanoseconds. Source: docs/design/admission.md#cpu.
 //!
 //! Invariant: an iteration that has done nothing else serves a ticket, so the loop is never idle
 //! while work waits.

@@ -7,7 +7,7 @@
 //! the tenant whose ticket is next gets one *quantum*: about a millisecond of work. Afterwards the
 //! host reports the measured time, which is charged to that tenant.
 //!
-//! Source: docs/design/admission.md#processor.
+//! Source: docs/design/admission.md#cpu.
 //!
 //! Invariant: a queued input has not been checked yet. Its view and its rights are checked when it
 //! runs, because they may change while it waits.

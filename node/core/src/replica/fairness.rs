@@ -8,7 +8,7 @@
 //! 2. If it is a write, in the write queue (`backpressure::queue`), until the store has room.
 //!
 //! On an idle node both queues are empty, and a request passes them at once.
-//! Source: docs/design/admission.md#processor.
+//! Source: docs/design/admission.md#cpu.
 
 use shoal_protocol::error::Resource;
 use shoal_protocol::id::Tenant;

@@ -11,7 +11,7 @@
 //!
 //! Invariant: requests of one tenant for one key stay in order, unless they are for a watch or a
 //! vote.
-//! Source: docs/design/admission.md#processor.
+//! Source: docs/design/admission.md#cpu.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
