@@ -155,7 +155,7 @@ pub enum Input {
     Connected(SessionGrant),
     /// A node has told its time. The replica corrects the browser's clock by it, also while it is
     /// offline later.
-    Time(WallTime),
+    Time(NodeTime),
     /// The node does not know the presented session. The host connects again with the session that
     /// `Replica::session` returns after this input.
     SessionRefused,
@@ -335,12 +335,21 @@ pub enum WriteError {
     },
 }
 
+/// The time of a node, as the response to a request has told it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeTime {
+    /// What the node's clock showed.
+    pub wall: WallTime,
+    /// The time from the request to the response.
+    pub round_trip: std::time::Duration,
+}
+
 impl Replica {
     /// Handles one input, and appends the effects that it causes.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
         // Everything below uses the time of the cluster, because the browser's clock can be wrong.
-        if let Input::Time(wall) = input
-            && self.minter.correct_clock(now.wall, wall)
+        if let Input::Time(node) = input
+            && self.minter.correct_clock(now.wall, node)
         {
             self.journal.note(Record::Identity);
         }

@@ -24,8 +24,8 @@ use self::subscriptions::Subscription;
 pub use self::subscriptions::SubscriptionState;
 use crate::conversation::{BrowserCall, BrowserRequest, Conversation, KeyspaceQuery, NodeMessage};
 use crate::replica::{
-    Collection, Effect, Input, LocalWrite, Outcome, Reading, Replica, ServerRows, StoreError,
-    StoredRecord,
+    Collection, Effect, Input, LocalWrite, NodeTime, Outcome, Reading, Replica, ServerRows,
+    StoreError, StoredRecord,
 };
 use crate::replica::{Witness, WriteId};
 
@@ -41,6 +41,8 @@ pub struct Tab {
     has_token: bool,
     /// The browser's clocks when the node told its time.
     welcomed_at: Now,
+    /// When the hello of this connection was sent.
+    opened_at: Instant,
     subscriptions: Vec<Subscription>,
     /// The open requests, except those of the replica.
     in_flight: Vec<(RequestId, RequestPurpose)>,
@@ -195,6 +197,7 @@ impl Tab {
             is_accepted: false,
             has_token: false,
             welcomed_at: Now::default(),
+            opened_at: Instant::default(),
             subscriptions: Vec::new(),
             in_flight: Vec::new(),
             queries_count: 0,
@@ -225,6 +228,7 @@ impl Tab {
     /// Starts a conversation on a new connection.
     pub fn opened(&mut self, now: Now, access_token: Option<String>, out: &mut Vec<Action>) {
         self.closed(now, out);
+        self.opened_at = now.instant;
         self.has_token = access_token.is_some();
         self.conversation = Some(Conversation::default());
         out.push(Action::Send(Conversation::hello(
@@ -257,7 +261,8 @@ impl Tab {
                 NodeMessage::Welcome(welcome) => {
                     self.is_accepted = true;
                     self.welcomed_at = now;
-                    self.handle(now, Input::Time(welcome.wall), out);
+                    let round_trip = now.instant.since(self.opened_at);
+                    self.handle(now, Input::Time(NodeTime { wall: welcome.wall, round_trip }), out);
                     out.push(Action::Welcomed(welcome.node));
                     self.enter_region(welcome.region, out);
                     self.handle(now, Input::Connected(welcome.session), out);

@@ -17,7 +17,7 @@ use shoal_protocol::object::{Conflict, ContentType, Patch, View};
 use shoal_protocol::object::{
     Digest, DigestKey, Element, Mint, Object, Operation, Value, bind, merge, own_total,
 };
-use shoal_protocol::time::{Hlc, WallTime};
+use shoal_protocol::time::{Day, Hlc, WallTime};
 
 /// Returns the sum of the digests of a group of histories.
 #[must_use]
@@ -63,11 +63,33 @@ pub fn sample(seed: u64, conflict: Conflict) -> (Object, String) {
         };
         Operation::MapUpdate { field, operation: Box::new(inner) }
     });
+    if seed % 13 < 5 {
+        put_beside_sum(&mut object, seed % 2 == 0);
+    }
     if seed % 11 < 4 {
         object.expire(conflict, SAMPLE_TIME);
     }
     let view = json(&object.view(conflict, SAMPLE_TIME));
     (object, format!("[{view}]"))
+}
+
+/// Writes a number into the field `a` on the basis of an old read, which has only a part of the
+/// additions that tombstone GC sums, before or after the write.
+fn put_beside_sum(object: &mut Object, is_purged_first: bool) {
+    let write = |object: &mut Object, actor: Actor, inner: Operation, seen: &Object| {
+        let operation = Operation::MapUpdate { field: "a".into(), operation: Box::new(inner) };
+        let hlc = Hlc(object.hlc_max().0 + 1);
+        let mint = Mint { dot: Dot { actor, n: 1 }, prev: 0, hlc, total: None };
+        object.merge_into(&bind(&operation, &mint, seen).unwrap_or_default());
+    };
+    let read = object.clone();
+    let node = Actor::incarnation(0).until(Day(20_008));
+    write(object, node, Operation::CounterAdd { by: 1_000 }, &read);
+
+    let horizon = Day(20_010);
+    object.purge(if is_purged_first { horizon } else { Day::NONE });
+    write(object, Actor::session(20_020, 1), Operation::Put { value: Value::json("7") }, &read);
+    object.purge(horizon);
 }
 
 /// Writes a pair of type and content for each type of a view.

@@ -8,6 +8,8 @@
 //! that must see an earlier one of its document waits for the next *round*, which reads the key
 //! again.
 
+mod documents;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,6 +71,16 @@ struct Item {
     observed: Option<Arc<Observed>>,
 }
 
+/// The latest round that writes a key, and what it writes there.
+#[derive(Clone, Copy, Debug, Default)]
+struct KeyRound {
+    round: usize,
+    has_patch: bool,
+    has_edit: bool,
+    /// Whether no further write of the key may join the round.
+    is_closed: bool,
+}
+
 type Verdicts = Vec<Option<Result<BatchResponse, Error>>>;
 
 impl Batch {
@@ -89,7 +101,10 @@ impl Batch {
 
     /// Adds an operation. If it depends on the current state, the key is read first.
     pub fn operate(&mut self, key: &Key, operation: Operation) {
-        let must_read = operation.observes() || operation.needs_document(key.info.spec.conflict());
+        // A field takes the lifetime of its document, which only a read shows.
+        let inherits = operation.changes_fields() && !key.options.is_lifetime_new;
+        let must_read =
+            operation.observes() || inherits || operation.needs_document(key.info.spec.conflict());
         let observed = if must_read { None } else { Some(Arc::default()) };
         let operation = Some(key.with_expiry(operation));
         self.items.push(Item { key: key.latest(), operation, observed });
@@ -175,6 +190,7 @@ impl Batch {
         }
         let mut verdicts: Verdicts = self.items.iter().map(|_| None).collect();
         let mut missing = Error::Protocol { reason: "an operation got no response".into() };
+        self.check_documents(&mut verdicts).await?;
         for (index, round) in self.rounds().into_iter().enumerate() {
             if let Err(error) = self.send_round(&round, &mut verdicts).await {
                 if index == 0 {
@@ -200,28 +216,28 @@ impl Batch {
     /// later write of the key joins it. Each area has its own rounds, because other nodes serve it.
     fn rounds(&self) -> Vec<Vec<usize>> {
         let mut rounds = BTreeMap::<(usize, u8), Vec<usize>>::new();
-        // For each written key: its latest round, whether it has a patch there, and whether that
-        // round is closed.
-        let mut latest = BTreeMap::<&Place, (usize, bool, bool)>::new();
+        let mut latest = BTreeMap::<&Place, KeyRound>::new();
         for (at, Item { key, operation, observed }) in self.items.iter().enumerate() {
             let Some(operation) = operation else {
                 rounds.entry((0, key.info.spec.class.area)).or_default().push(at);
                 continue;
             };
             let is_patch = matches!(operation, Operation::Patch(_));
-            let (round, has_patch) = match latest.get(&key.place).copied() {
-                Some((round, has_patch, is_closed))
-                    if is_closed || observed.is_none() && (has_patch || is_patch) =>
-                {
-                    (round + 1, is_patch)
+            let mut state = latest.get(&key.place).copied();
+            if let Some(earlier) = state {
+                // An addition reads only the document's marker, which no edit changes.
+                let must_see =
+                    earlier.has_patch || is_patch || earlier.has_edit && operation.observes();
+                if earlier.is_closed || observed.is_none() && must_see {
+                    state = Some(KeyRound { round: earlier.round + 1, ..KeyRound::default() });
                 }
-                Some((round, has_patch, _)) => (round, has_patch || is_patch),
-                None => (0, is_patch),
-            };
-            latest.insert(
-                &key.place,
-                (round, has_patch || operation.edits_field(), is_patch && observed.is_none()),
-            );
+            }
+            let mut state = state.unwrap_or_default();
+            state.has_patch |= is_patch;
+            state.has_edit |= operation.edits_field();
+            state.is_closed = is_patch && observed.is_none();
+            latest.insert(&key.place, state);
+            let round = state.round;
             rounds.entry((round, key.info.spec.class.area)).or_default().push(at);
         }
         rounds.into_values().collect()
@@ -332,8 +348,8 @@ impl Batch {
                     let ClientResponse::Got(got) = response else { return Err(not_a("object")) };
                     let read = read(&session, clock, &item.key, got)?;
                     let snapshot = Snapshot::new(item.key.clone(), read, clock.now().wall);
-                    if let Some(operation) = &item.operation {
-                        item.key.check_target(&snapshot, operation)?;
+                    if let Some(operation) = &mut item.operation {
+                        *operation = item.key.fit_to(&snapshot, operation.clone())?;
                     }
                     Ok(snapshot)
                 },

@@ -132,15 +132,29 @@ impl Snapshot {
     ///
     /// # Errors
     /// See [`Error`]; `unknown` contains the bound operation. Under `delete_wins`,
-    /// `not_found` if it changes fields of a document that was absent.
+    /// `not_found` if it changes fields of a document that was absent, or has been deleted since.
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
-        if self.is_absent() {
-            self.key.check_target(self, &operation)?;
+        let span = self.key.span(spans::name_of(&operation));
+        spans::traced(span, self.operate_here(operation)).await
+    }
+
+    async fn operate_here(&self, operation: Operation) -> Result<Written, Error> {
+        // The document may have been deleted since this read, and another one created.
+        if operation.needs_document(self.key.info.spec.conflict()) {
+            let present = if self.is_absent() {
+                None
+            } else {
+                Box::pin(self.key.read_before_write()).await?
+            };
+            self.key.check_document(
+                &self.observed,
+                present.as_ref().unwrap_or(self),
+                &operation,
+            )?;
         }
         self.key.check_lifetime(self, &operation)?;
         let operation = self.key.with_expiry_of(self, operation);
-        let span = self.key.span(spans::name_of(&operation));
-        spans::traced(span, self.key.apply(operation, &self.observed)).await
+        self.key.apply(operation, &self.observed).await
     }
 
     /// Removes everything that was read.

@@ -8,7 +8,7 @@ use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{NodeEndpoint, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Partition;
-use shoal_protocol::object::{Conflict, Operation};
+use shoal_protocol::object::{Conflict, Operation, TypeTag};
 use shoal_protocol::time::WallTime;
 use tracing::Span;
 
@@ -243,8 +243,8 @@ impl Key {
         }
     }
 
-    /// Applies any operation. If it depends on the current state, reads the key first. A patch that
-    /// meets another type in one of its fields is repeated after a read.
+    /// Applies any operation. If it depends on the current state or changes fields, reads the key
+    /// first.
     ///
     /// # Errors
     /// See [`Error`]; `unknown` contains the bound operation. Under `delete_wins`,
@@ -256,17 +256,8 @@ impl Key {
     }
 
     async fn operate_here(&self, operation: &Operation) -> Result<Written, Error> {
-        let conflict = self.info.spec.conflict();
-        let is_patch = matches!(operation, Operation::Patch(_));
-        let needs_read =
-            if is_patch { operation.needs_read(conflict) } else { operation.observes() };
-        // Most writes need no read. If the node finds that this one did, it continues below.
-        if !needs_read && !operation.needs_document(conflict) && !self.adds_with_lifetime(operation)
-        {
-            match self.apply(operation.clone(), &Observed::default()).await {
-                Err(Error::Request(error)) if is_cured_by_read(operation, &error) => {}
-                verdict => return verdict,
-            }
+        if !operation.observes() && !operation.changes_fields() {
+            return self.apply(operation.clone(), &Observed::default()).await;
         }
         let read = match self.read_before_write().await {
             // An earlier write is in a region that cannot be reached. This one becomes concurrent
@@ -283,8 +274,8 @@ impl Key {
         let Some(read) = read else {
             return self.operate_unread(operation.clone()).await;
         };
-        self.check_target(&read, operation)?;
-        self.operate_on_current(&read, operation).await
+        let operation = self.fit_to(&read, operation.clone())?;
+        self.operate_on_current(&read, &operation).await
     }
 
     /// Reads the key for a write. A weak write (with a lowered `w`) or a sloppy one gets `None` as
@@ -324,11 +315,43 @@ impl Key {
         }
     }
 
-    /// Checks that the fields that `operation` changes can show in what was read.
-    pub(super) fn check_target(&self, read: &Snapshot, operation: &Operation) -> Result<(), Error> {
+    /// Checks `operation` against the read before it. Returns it with the expiry that its values
+    /// get: that of the handle, of the keyspace, or else of their document.
+    pub(super) fn fit_to(&self, read: &Snapshot, operation: Operation) -> Result<Operation, Error> {
+        let spec = &self.info.spec;
+        let found = &read.observed().object;
         let wall = self.client.engine.clock.now().wall;
-        read.observed().object.check_target(operation, self.info.spec.conflict(), wall)?;
-        self.check_lifetime(read, operation)
+        // A restore writes whatever merges have made.
+        if self.client.engine.settings.restoring {
+            found.check_target(&operation, spec.conflict(), wall)?;
+        } else {
+            found.check_write(&operation, spec.conflict(), None, wall)?;
+        }
+        self.check_lifetime(read, &operation)?;
+
+        let mut operation = self.with_expiry(operation);
+        if !self.options.is_lifetime_new && operation.type_tag() == Some(TypeTag::Map) {
+            spec.prepare(&mut operation, wall)?;
+            found.set_lifetime_in(&mut operation, spec.conflict(), wall);
+        }
+        Ok(operation)
+    }
+
+    /// Checks that the document of an `earlier` read is still there in the `present` one, if
+    /// `operation` changes its fields under `delete_wins`.
+    pub(super) fn check_document(
+        &self,
+        earlier: &Observed,
+        present: &Snapshot,
+        operation: &Operation,
+    ) -> Result<(), Error> {
+        let conflict = self.info.spec.conflict();
+        let wall = self.client.engine.clock.now().wall;
+        let found = &present.observed().object;
+        found.check_target(operation, conflict, wall)?;
+        let is_same = earlier.object.is_absent(conflict, WallTime(0))
+            || found.is_document_of(earlier.object.context());
+        if is_same { Ok(()) } else { Err(RequestError::NoDocument.into()) }
     }
 
     /// Checks that the fields that `operation` changes can live as long as this handle demands.
@@ -417,13 +440,6 @@ impl Key {
             lifetime.keep_in(&mut operation);
         }
         operation
-    }
-
-    /// Returns whether `operation` adds to a field and gives that a lifetime. It must then read
-    /// first, to replace the field's earlier lifetime.
-    fn adds_with_lifetime(&self, operation: &Operation) -> bool {
-        (self.options.expires_in.is_some() || self.info.spec.ttl_s().is_some())
-            && operation.patches_by_adding()
     }
 
     pub(super) fn expiry(&self) -> Option<WallTime> {
@@ -518,8 +534,8 @@ macro_rules! request_options {
             self.changed(|options| options.expires_in = Some(time))
         }
 
-        /// Gives a write that is based on a read a new lifetime, as a plain put gets: the
-        /// keyspace's `ttl`, or no end.
+        /// Gives a write the lifetime that a plain put gets, the keyspace's `ttl` or no end, in the
+        /// place of the one that its read has shown.
         #[must_use]
         pub fn new_lifetime(&self) -> Self {
             self.changed(|options| options.is_lifetime_new = true)

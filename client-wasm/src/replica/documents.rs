@@ -1,13 +1,13 @@
-//! Writes of documents, which read their key from a node if the replica's own state is not enough.
+//! Writes of documents, which read their key from a quorum before they are bound.
 //!
-//! A write removes only what its writer has seen. But a put of a document is also meant to replace
-//! older fields that this device never saw. So an entry *needs a read* before it is bound:
-//! - from the start, if the replica does not hold the key or is offline;
-//! - after a node has refused it because of content that its writer had not seen.
+//! The replica's copy can be outdated, even while it seems to be connected. Only a read tells which
+//! document the key holds, when that ends, and what else the write must replace. So an entry *needs
+//! a read* from the start, and again if a node refuses it for content that has arrived since.
 //!
-//! If the write was made during this connection, it then replaces all that the read shows. Any
-//! other is an *offline write*. That keeps its timestamp and replaces only what is older, so an
-//! edit from last week does not undo one from today (docs/design/fields.md#offline-writes).
+//! The write keeps its timestamp. In the fields that it changes, it also replaces what is older
+//! (docs/design/fields.md#offline-writes). So a stock of 50 replaces the sales from before, and an
+//! edit from last week does not undo one from today. If the replica has no copy of the key, a write
+//! that was made during this connection replaces all that the read shows.
 //!
 //! Invariants:
 //! - An entry that may have been stored is never bound again, because it would count twice.
@@ -21,7 +21,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::client::Got;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{BindError, Conflict, Object, Operation, Path};
+use shoal_protocol::object::{Conflict, Object, Operation, Path, merge};
 use shoal_protocol::time::{Hlc, Now, WallTime};
 
 use super::journal::Record;
@@ -58,9 +58,14 @@ impl Replica {
         wall: WallTime,
     ) -> ReadPlan {
         let mut changes = Vec::new();
-        if view.is_document || operation.writes_base() {
+        let writes_fields = view.is_document || operation.writes_base();
+        if writes_fields {
             if view.is_known && conflict.is_lww() {
                 changes = view.shown.changes(operation, wall);
+            } else if view.is_known && self.delivery.is_connected() {
+                // Unseen values stay as siblings. But edits from before the write must not apply.
+                changes = view.shown.changes(operation, wall);
+                changes.retain(|path| operation.writes_base_at(path));
             } else if !view.is_known && view.reading.is_none() {
                 // There is nothing to compare with, so all counts as changed: the empty path is the
                 // whole object. A state that was fetched once may be outdated, and must not refuse
@@ -73,9 +78,15 @@ impl Replica {
             }
         }
 
-        // A held key of a connected replica is taken to be current. If it is not, the node refuses
-        // the write, and `read_again` follows.
-        let is_due = !changes.is_empty() && (!view.is_known || !self.delivery.is_connected());
+        // The other operations on a map read only if it is a document whose fields can end with it.
+        let can_end = conflict == Conflict::DeleteWins
+            || view
+                .shown
+                .document_lifetime(conflict, wall)
+                .is_some_and(|it| it.expires_at.is_some());
+        let is_due = view.is_document && *operation != Operation::Delete
+            || !changes.is_empty()
+            || operation.changes_fields() && can_end;
         let reads = (view.is_document || is_due).then_some(Reads { is_due, count: 0 });
         ReadPlan { reads, changes }
     }
@@ -86,30 +97,21 @@ impl Replica {
         let Some((reads, info)) = entry.reads.zip(self.keyspace(entry.place.keyspace)) else {
             return self.refused(id, RequestError::KeyspaceGone { id: entry.place.keyspace }, out);
         };
-        let Ok(mut found) = Object::decode_shared(&got.object) else {
+        let Ok(found) = Object::decode_shared(&got.object) else {
             return self.delivery.pause(now.instant, id, Duration::ZERO);
         };
 
         let mut entry =
             Entry { reads: Some(Reads { is_due: false, count: reads.count + 1 }), ..entry.clone() };
-        // The device may not have held the key when the write was made.
-        found.keep_atomic_in(&mut entry.operation);
-        let is_online = self.delivery.is_written_online(id);
-        let session = self.minter.grant().map_or(PREVIEW, |grant| grant.actor);
-        let read = FinishedRead { found: &found, got, session, is_online };
-        let mut verdict = read
-            .apply_to(&mut entry, now.wall)
-            .map_err(|error| RequestError::BadRequest { reason: error.to_string() });
-
-        // Check that there is a document to patch. This is skipped for an offline patch of a
-        // document that its device showed: that is concurrent with the delete, and no error.
-        let was_key_unknown = entry.changes.first().is_some_and(Path::is_empty);
-        if is_online || was_key_unknown {
-            found.merge_into(&entry.acked.object);
-            verdict =
-                found.check_target(&entry.operation, info.spec.conflict(), now.wall).and(verdict);
-        }
-        if let Err(error) = verdict {
+        let read = FinishedRead {
+            found: &found,
+            got,
+            conflict: info.spec.conflict(),
+            wall: now.wall,
+            session: self.minter.grant().map_or(PREVIEW, |grant| grant.actor),
+            is_online: self.delivery.is_written_online(id),
+        };
+        if let Err(error) = read.apply_to(&mut entry) {
             return self.refused(id, error, out);
         }
 
@@ -118,8 +120,26 @@ impl Replica {
         self.outbox.rebase(id, entry);
     }
 
-    /// Lets an entry go on without its read, which was forbidden. The right `insert` creates keys
-    /// that its holder cannot read. Without that right, the write is forbidden, too.
+    /// Returns whether an entry whose read has failed with `error` goes on without it.
+    pub(super) fn can_skip_read(&self, id: EntryId, error: &RequestError) -> bool {
+        // The right `insert` creates keys that its holder cannot read. Without that right, the
+        // write is forbidden, too.
+        if matches!(error, RequestError::Forbidden { .. }) {
+            return true;
+        }
+
+        // A weak or sloppy keyspace takes writes without a read quorum. Only an entry that cannot
+        // know what it replaces has to wait for one.
+        let Some(entry) = self.outbox.entry(id) else { return false };
+        let is_relaxed = self
+            .keyspace(entry.place.keyspace)
+            .is_some_and(|info| info.spec.is_relaxed_write(None, None));
+        let knows_key = entry.changes.is_empty()
+            || self.delivery.is_written_online(id) && self.held.knows(&entry.place);
+        is_relaxed && knows_key && matches!(error, RequestError::Unavailable { .. })
+    }
+
+    /// Lets an entry go on without its read.
     pub(super) fn skip_read(&mut self, id: EntryId) {
         let Some(entry) = self.outbox.entry(id) else { return };
         let entry =
@@ -175,8 +195,9 @@ impl Replica {
     /// Lets the entries of `place` that need a read hide the older content of its held row, as they
     /// will after that read.
     pub(super) fn preview_reads(&mut self, place: &Place) {
-        if let Some(state) = self.held.seen(place) {
-            self.outbox.preview_reads(place, &state.object);
+        let conflict = self.keyspace(place.keyspace).map(|info| info.spec.conflict());
+        if let Some((state, conflict)) = self.held.seen(place).zip(conflict) {
+            self.outbox.preview_reads(place, &state.object, conflict);
         }
     }
 }
@@ -201,6 +222,8 @@ struct FinishedRead<'a> {
     /// The decoded object of `got`.
     found: &'a Object,
     got: &'a Got,
+    conflict: Conflict,
+    wall: WallTime,
     /// The actor under which the entry will be bound.
     session: Actor,
     /// Whether the entry was written during this connection.
@@ -208,16 +231,33 @@ struct FinishedRead<'a> {
 }
 
 impl FinishedRead<'_> {
-    /// Sets the timestamp of the entry, and what it replaces.
-    fn apply_to(&self, entry: &mut Entry, wall: WallTime) -> Result<(), BindError> {
-        let Self { found, got, session, is_online } = *self;
+    /// Checks the entry against the read, and sets its timestamp and what it replaces.
+    fn apply_to(&self, entry: &mut Entry) -> Result<(), RequestError> {
+        let Self { found, got, conflict, wall, session, is_online } = *self;
         entry.seen.proofs.add(found.context(), &got.context);
 
-        if is_online {
-            // The write behaves as if it had been made after the read.
-            entry.hlc = entry.hlc.max(found.hlc_before(&entry.operation).next_write(wall));
-            entry.seen.object =
-                Seen::by(&entry.operation, entry.hlc, found, &entry.seen.proofs)?.object;
+        // The read can lack sloppy writes, and those of another region. If it lacks the document
+        // that the device showed, it cannot tell what has become of that.
+        let present = merge(found, &entry.acked.object);
+        let shown_marker = entry.seen.object.marker_dots();
+        let is_current = present.context().covers_all_after(&shown_marker, got.horizon);
+        if is_current {
+            self.check(entry, &present)?;
+        }
+        let shown = merge(&entry.seen.object, &entry.acked.object);
+        self.adapt(entry, if is_current { &present } else { &shown });
+
+        // A new document replaces all that the deleted one has left. A second read follows a
+        // refusal for unseen content, and only numbers and arrays must not replace that.
+        let is_second_read = entry.reads.is_some_and(|reads| reads.count > 1);
+        let replaces_all = is_current
+            && present.is_created_anew_by(&entry.operation, conflict, wall)
+            || is_online
+                && (entry.changes_all() || is_second_read && !entry.operation.writes_base());
+        if replaces_all {
+            self.date_after_found(entry);
+            let seen = Seen::by(&entry.operation, entry.hlc, found, &entry.seen.proofs)?;
+            entry.seen.object = seen.object;
         } else if let Some(last) = last_date_of(session, found)
             && !last.is_implausible(wall)
         {
@@ -225,8 +265,52 @@ impl FinishedRead<'_> {
             entry.hlc = entry.hlc.max(last.next(last.wall()));
         }
 
-        entry.overtaken = entry.offline_write(session).overtaken(found, got.horizon, wall)?;
+        let write = entry.offline_write(session, conflict);
+        entry.overtaken = write.overtaken(found, got.horizon, wall)?;
+        // Only now, because the edits that have followed the write must still apply to it.
+        self.date_after_found(entry);
         Ok(())
+    }
+
+    /// Checks that the `present` state of the key can take the entry.
+    fn check(&self, entry: &Entry, present: &Object) -> Result<(), RequestError> {
+        let shown = merge(&entry.seen.object, &entry.acked.object);
+        let seen = shown.context_with_birth();
+        let has_copy = !entry.changes_all() && !seen.is_empty();
+        present.check_write(
+            &entry.operation,
+            self.conflict,
+            has_copy.then_some(&seen),
+            self.wall,
+        )?;
+
+        // Without a copy, only the timestamp tells that an offline patch was for an earlier document.
+        let is_for_earlier_document = !has_copy
+            && !self.is_online
+            && entry.operation.needs_document(self.conflict)
+            && shown.marker_dots().is_empty()
+            && present.is_born_after(entry.hlc);
+        if is_for_earlier_document { Err(RequestError::NoDocument) } else { Ok(()) }
+    }
+
+    /// Gives the operation what it takes from its `document`, which the device may not have held.
+    fn adapt(&self, entry: &mut Entry, document: &Object) {
+        self.found.keep_atomic_in(&mut entry.operation);
+        document.set_birth_in(&mut entry.operation, self.wall);
+        document.set_lifetime_in(&mut entry.operation, self.conflict, entry.hlc.wall());
+        for path in entry.operation.marked_fields() {
+            if !entry.changes.iter().any(|changed| changed == path) {
+                entry.changes.push(path.to_vec());
+            }
+        }
+    }
+
+    /// Lets a write of this connection win over the values that were found.
+    fn date_after_found(&self, entry: &mut Entry) {
+        let latest = self.found.hlc_before(&entry.operation);
+        if self.is_online && latest >= entry.hlc {
+            entry.hlc = entry.hlc.max(latest.next_write(self.wall));
+        }
     }
 }
 

@@ -23,7 +23,7 @@ use shoal_protocol::causality::Dot;
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{BindError, Object, OfflineWrite, Operation, Path};
+use shoal_protocol::object::{BindError, Conflict, Object, OfflineWrite, Operation, Path};
 use shoal_protocol::region::Level;
 use shoal_protocol::time::Hlc;
 
@@ -47,7 +47,7 @@ pub(super) struct Entry {
     pub(super) stage: Stage,
     /// `None` unless the entry may have to read its key from a node (`documents`).
     pub(super) reads: Option<Reads>,
-    /// For an offline write (`documents`): the fields that it changes. In these it also replaces
+    /// For the write of a document (`documents`): the fields that it changes. In these it also replaces
     /// older content that its writer had not seen.
     pub(super) changes: Vec<Path>,
     /// A delta that removes that older content, and the session's expired additions. `seen` has its
@@ -112,7 +112,7 @@ impl Entry {
 
     pub(super) fn preview_on(&self, observed: &Object) -> Result<Object, BindError> {
         let mut delta = preview(&self.operation, self.hlc, observed)?;
-        delta.merge_into(&self.overtaken);
+        delta.merge_removal(&self.overtaken);
         Ok(delta)
     }
 
@@ -125,8 +125,20 @@ impl Entry {
         }
     }
 
-    pub(super) fn offline_write(&self, session: Actor) -> OfflineWrite<'_> {
-        OfflineWrite { operation: &self.operation, date: self.hlc, changes: &self.changes, session }
+    pub(super) fn offline_write(&self, session: Actor, conflict: Conflict) -> OfflineWrite<'_> {
+        OfflineWrite {
+            operation: &self.operation,
+            date: self.hlc,
+            changes: &self.changes,
+            spares_values: !conflict.is_lww() && !self.changes_all(),
+            session,
+        }
+    }
+
+    /// Returns whether every field counts as changed: the entry is a delete, or its device had no
+    /// copy of the key.
+    pub(super) fn changes_all(&self) -> bool {
+        self.changes.first().is_some_and(Path::is_empty)
     }
 
     pub(super) const fn bound(&self) -> Option<&BoundOperation> {

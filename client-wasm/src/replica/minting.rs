@@ -22,6 +22,7 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::object::Operation;
 use shoal_protocol::time::{Hlc, WallTime};
 
+use super::NodeTime;
 use super::outbox::{Entry, EntryId, delta};
 use super::seen::Seen;
 
@@ -113,12 +114,15 @@ impl Minter {
         WallTime(wall.0.saturating_add_signed(self.correction_ms))
     }
 
-    /// Notes that a node's time was `node` when the browser's clock showed `own`. Returns whether
+    /// Notes a node's time, which has arrived when the browser's clock showed `own`. Returns whether
     /// the correction has changed.
-    pub(super) const fn correct_clock(&mut self, own: WallTime, node: WallTime) -> bool {
-        let is_wrong = self.time(own).0.abs_diff(node.0) > TOLERATED_MS;
+    pub(super) fn correct_clock(&mut self, own: WallTime, node: NodeTime) -> bool {
+        // The response took up to the whole round trip, and most likely half of it.
+        let round_trip_ms = u64::try_from(node.round_trip.as_millis()).unwrap_or(0);
+        let likely_ms = node.wall.0.saturating_add(round_trip_ms / 2);
+        let is_wrong = self.time(own).0.abs_diff(likely_ms) > round_trip_ms / 2 + TOLERATED_MS;
         if is_wrong {
-            self.correction_ms = node.0.wrapping_sub(own.0).cast_signed();
+            self.correction_ms = likely_ms.wrapping_sub(own.0).cast_signed();
         }
         is_wrong
     }
@@ -203,7 +207,7 @@ impl Minter {
 
         // An offline write also removes the older content that its read has found.
         let mut delta = delta(&bound);
-        delta.merge_into(&entry.overtaken);
+        delta.merge_removal(&entry.overtaken);
         bound.delta = delta.encode();
 
         // The replica's own state counts as a read.
@@ -258,7 +262,7 @@ fn plausible(hlc: Hlc, wall: WallTime) -> Hlc {
     if hlc.is_implausible(wall) { Hlc::default().next(wall) } else { hlc }
 }
 
-/// Largest error of the browser's clock that is not corrected, in ms. Guess: a node's message takes
-/// less time. With a smaller value, network delay would be taken for an error. With a larger one, a
-/// wrong clock would decide more conflicts.
-const TOLERATED_MS: u64 = 1_000;
+/// Largest proven error of the browser's clock that is not corrected, in ms. Guess: the clocks of
+/// nodes differ by less. With a smaller value, each change of the node would change the correction.
+/// With a larger one, a write could count as older than an edit that came before it.
+const TOLERATED_MS: u64 = 20;

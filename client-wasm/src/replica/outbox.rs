@@ -17,7 +17,7 @@ use shoal_client::session::BoundOperation;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Dot, EncodedContext};
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{BindError, Mint, Object, Operation, bind};
+use shoal_protocol::object::{BindError, Conflict, Mint, Object, Operation, bind};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::{Day, Hlc, WallTime};
 
@@ -86,13 +86,19 @@ pub(super) struct Dequeued {
 impl Outbox {
     /// Adds an entry, or combines it with the last one of its key. A retry takes the place of
     /// another entry, so the limits do not apply to it.
-    pub(super) fn push(&mut self, entry: Entry, is_retry: bool) -> Result<EntryId, WriteError> {
+    pub(super) fn push(
+        &mut self,
+        entry: Entry,
+        is_retry: bool,
+        is_reading: &dyn Fn(EntryId) -> bool,
+    ) -> Result<EntryId, WriteError> {
         // Only an entry that still waits can be combined, because the bytes of a bound one are
-        // fixed.
+        // fixed. And a read that has begun would be too early for the later write.
         let last = self.queues.get(&entry.place).and_then(|queue| queue.open.last().copied());
         let last_waiting = last.filter(|id| self.waiting.contains(id));
         let next = EntryId(self.last.0 + 1);
         let (id, entry) = if let Some(id) = last_waiting
+            && !is_reading(id)
             && let Some(both) = self.combine(id, &entry)
         {
             (id, both)
@@ -411,12 +417,15 @@ impl Outbox {
     }
 
     /// Lets the entries of `place` that need a read show as if that read had returned `state`.
-    pub(super) fn preview_reads(&mut self, place: &Place, state: &Object) {
+    pub(super) fn preview_reads(&mut self, place: &Place, state: &Object, conflict: Conflict) {
         let mut is_changed = false;
         for id in self.queues.get(place).map(|queue| queue.open.clone()).unwrap_or_default() {
             if let Some(entry) = self.entries.get(&id).filter(|entry| entry.needs_read())
-                && let Ok(overtaken) =
-                    entry.offline_write(PREVIEW).overtaken(state, Day::NONE, WallTime(u64::MAX))
+                && let Ok(overtaken) = entry.offline_write(PREVIEW, conflict).overtaken(
+                    state,
+                    Day::NONE,
+                    WallTime(u64::MAX),
+                )
             {
                 self.replace(id, Entry { overtaken, ..entry.clone() });
                 is_changed = true;

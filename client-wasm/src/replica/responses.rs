@@ -107,7 +107,7 @@ impl Replica {
             self.lose_session(EntryId::NONE, out);
             return self.reconnect(out);
         }
-        if matches!(error, RequestError::Forbidden { .. }) && self.delivery.is_reading(id) {
+        if self.delivery.is_reading(id) && self.can_skip_read(id, &error) {
             return self.skip_read(id);
         }
         if self.read_again(now, id, &error) {

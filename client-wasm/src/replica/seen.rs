@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::causality::{Context, Dot, EncodedContext};
 use shoal_protocol::client::CONTEXTS_COUNT_MAX;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{BindError, Object, Operation};
+use shoal_protocol::object::{BindError, Object, Operation, TypeTag};
 use shoal_protocol::time::Hlc;
 
 use super::outbox::{PREVIEW, preview};
@@ -34,7 +34,14 @@ impl Seen {
         let delta = preview(operation, hlc, base)?;
         let mut removed = base.removed_by(&delta);
         removed.join(&base.lifetime_dots(operation));
+        // It also depends on the edits that it keeps, and on which document it is for.
+        let mut needed = base.kept_by(operation);
+        let keeps_edits = !needed.is_empty() || base.resets_more_than(operation, 0);
+        if operation.type_tag() == Some(TypeTag::Map) {
+            needed.join(&base.marker_dots());
+        }
         if removed.is_empty()
+            && needed.is_empty()
             && !operation.resets_counters()
             && !base.resets_more_than(operation, 0)
         {
@@ -47,16 +54,18 @@ impl Seen {
             (base.context().clone(), patch.is_whole())
         } else {
             let own = Context::from_iter([Dot { actor: PREVIEW, n: 1 }]);
-            let known = if base.resets_more_than(operation, 0) {
+            let known = if base.resets_more_than(operation, 0) || !needed.is_empty() {
                 base.context().clone()
             } else {
                 delta.reach().minus(&own)
             };
             (known, matches!(operation, Operation::Replace { .. } | Operation::Delete))
         };
-        // An operation that replaces everything uses only the context and the counters.
-        let removed = if is_whole { Context::default() } else { removed };
-        Ok(Self { object: base.part(&removed, &known), proofs: proofs.clone() })
+        // An operation that replaces everything needs only the context, unless it keeps edits.
+        if keeps_edits || !is_whole {
+            needed.join(&removed);
+        }
+        Ok(Self { object: base.part(&needed, &known), proofs: proofs.clone() })
     }
 
     pub(super) fn merge(&mut self, other: &Self) {

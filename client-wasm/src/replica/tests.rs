@@ -6,6 +6,7 @@ mod crowded;
 mod documents;
 mod offline;
 mod proofs;
+mod reads;
 mod server;
 mod store;
 
@@ -70,7 +71,7 @@ fn field(name: &str, operation: Operation) -> Operation {
     Operation::MapUpdate { field: name.into(), operation: Box::new(operation) }
 }
 
-fn patch(parts: [(&str, Operation); 2]) -> Operation {
+fn patch<const N: usize>(parts: [(&str, Operation); N]) -> Operation {
     Operation::Patch(
         Patch::new(parts.map(|(name, part)| (vec![name.to_owned()], part)).into()).unwrap(),
     )
@@ -132,7 +133,7 @@ fn writes_to_two_fields_of_a_map_are_sent_together() {
     let (mut server, mut browser) = pair();
     browser.settle(&mut server);
     for name in ["title", "place"] {
-        browser.write(&note(), field(name, replace("1")));
+        browser.write(&note(), field(name, replace("true")));
     }
     browser.settle_store();
     assert_eq!(browser.flying.len(), 2);

@@ -128,7 +128,7 @@ impl Replica {
         let limits = Limits { session_actors_max: usize::MAX, ..Limits::default() };
         validate(&view.shown, &preview, &limits, now.wall).map_err(WriteError::Refused)?;
 
-        self.outbox.push(entry, is_retry)
+        self.outbox.push(entry, is_retry, &|id| self.delivery.is_reading(id))
     }
 
     fn writer_view(&self, place: &Place, basis: Basis) -> WriterView {

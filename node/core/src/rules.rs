@@ -58,6 +58,12 @@ pub enum Rule {
     LifetimesNeedTrust,
     /// A replica refuses a value that an older one would hide by its date.
     PutsWin,
+    /// A key gets its first counter, set or flag only if a read quorum has nothing for it.
+    FirstTypeNeedsQuorum,
+    /// A change of fields is checked against a quorum read: its types, and which document it is for.
+    FieldsAreChecked,
+    /// A field that would get no expiry gets that of its document.
+    FieldsEndWithDocument,
     /// A node that has just rejoined the others does not rely on the dates that it holds.
     RejoinersCheckDates,
     /// The reads of a backup include each replica whose feed position it notes.

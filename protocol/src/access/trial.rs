@@ -17,11 +17,13 @@ use crate::causality::Context;
 use crate::consistent::patch_rules::{FieldLimit, measure};
 use crate::document::Document;
 use crate::json;
+use crate::object::birth::Birth;
 use crate::object::body::Body;
 use crate::object::element_json;
 use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
 use crate::object::projection::shown_entries;
+use crate::object::register::Entry;
 use crate::object::{Conflict, MARKER_FIELD, Object, Path, TypeTag, Value, View, merge};
 use crate::placement::keyspace::KeyspaceSpec;
 use crate::policy::{FieldEntry, FieldRule, FieldSet, FileRule, check_compact, check_summable};
@@ -74,7 +76,7 @@ impl<'a> TrialWrite<'a> {
 
     pub(crate) fn check_create(&self) -> Result<(), WriteRefusal> {
         let marker = self.content.map.get(&MARKER_FIELD.to_owned());
-        let is_document = marker.is_some_and(is_empty_object) && own_part(&self.content).is_empty();
+        let is_document = marker.is_some_and(is_marker) && own_part(&self.content).is_empty();
         if self.is_repetition() {
             Ok(())
         } else if !self.is_absent(self.before) {
@@ -326,8 +328,12 @@ fn field_at<'a>(body: &'a Body, path: &[String]) -> Option<&'a Body> {
     path.iter().try_fold(body, |parent, name| parent.map.get(name))
 }
 
-fn is_empty_object(body: &Body) -> bool {
-    has_only_values(body, |value| value.json_text() == Some("{}"))
+/// Returns whether a place has only what a whole write puts into the marker.
+fn is_marker(body: &Body) -> bool {
+    let is_valid = |(dot, entry): (_, &Entry)| {
+        entry.value.json_text() == Some("{}") || Birth::decode(dot, entry).is_some()
+    };
+    has_only_values(body, |_| true) && body.register.iter().all(is_valid)
 }
 
 /// Checks the content at the top level, or in a parent of listed fields.
@@ -341,7 +347,7 @@ fn check_content(body: &Body, fields: &FieldSet, path: &mut Path) -> Result<(), 
     for (name, field) in body.map.iter() {
         path.push(name.clone());
         match fields.get(name) {
-            None if is_top && name == MARKER_FIELD && is_empty_object(field) => {}
+            None if is_top && name == MARKER_FIELD && is_marker(field) => {}
             None => return Err(WriteRefusal::Unlisted { field: WriteRefusal::name(path) }),
             Some(FieldEntry::Parent(inner)) => check_content(field, inner, path)?,
             Some(FieldEntry::Listed(rule)) => {

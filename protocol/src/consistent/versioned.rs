@@ -207,7 +207,7 @@ impl Versioned {
         let mut register = DotMap::for_count(2);
         for (dot, value) in dots(self.ballot).into_iter().zip([self.value.clone(), Some(ledger)]) {
             if let Some(value) = value {
-                register.push(dot, Entry { hlc: self.written_at, value });
+                register.push(dot, Entry::new(self.written_at, value));
             }
         }
 

@@ -74,6 +74,7 @@ mod author;
 pub(crate) mod ballots;
 pub(crate) mod base;
 pub(crate) mod bind;
+pub(crate) mod birth;
 pub(crate) mod body;
 mod codec;
 pub(crate) mod counter;
@@ -88,7 +89,9 @@ mod fields;
 mod footprint;
 pub(crate) mod gc;
 pub(crate) mod gone;
+pub(crate) mod included;
 pub(crate) mod join;
+mod kept;
 pub(crate) mod keyed;
 mod live;
 mod lww;
@@ -96,7 +99,7 @@ mod marker;
 mod marks;
 mod names;
 mod numbered;
-mod offline;
+pub(crate) mod offline;
 mod operation;
 pub(crate) mod patch;
 pub(crate) mod projection;
@@ -105,6 +108,7 @@ pub(crate) mod register;
 mod removed;
 mod reset;
 mod seen_totals;
+mod target;
 mod validate;
 pub(crate) mod value;
 #[cfg(test)]
@@ -226,6 +230,12 @@ impl Object {
     /// conflict.
     pub fn live_types(&self) -> impl Iterator<Item = TypeTag> {
         self.body.live_types()
+    }
+
+    /// Returns whether the key has a plain value, and also content of another type.
+    #[must_use]
+    pub fn has_value_beside_other_type(&self) -> bool {
+        !self.body.register.is_empty() && self.live_types().nth(1).is_some()
     }
 
     /// Returns whether the object has a register value, nested or not.

@@ -170,8 +170,8 @@ pub struct Write {
     /// Whether the value was written just now, and must win over all that an `lww` key holds.
     /// Otherwise only a value with an implausible date refuses it with `Superseded`.
     pub must_win: bool,
-    /// Whether this is a patch that is based on a read. Its values are then accepted beside other
-    /// types, as concurrent with them.
+    /// Whether the write is based on a read. Its values are then accepted in fields of other types,
+    /// as concurrent with them, and one replica may accept it for a key that it lacks.
     pub has_read: bool,
     /// The regions that need a quorum; `None` for the keyspace's setting.
     #[serde(default)]

@@ -174,6 +174,9 @@ pub enum ReplicaRequest {
         must_win: bool,
         /// As in `client::Write`.
         has_read: bool,
+        /// Whether the write may give its type to a key that this replica lacks. Otherwise the
+        /// replica refuses a counter, a set or a flag there with `Absent`.
+        may_create: bool,
     },
     /// Mint an operation under an actor of the receiver's process. Response: `Minted` once it is
     /// synced, or `Refused`. It must not be repeated, so only the node's own coordinator sends it.
@@ -195,8 +198,9 @@ pub enum ReplicaRequest {
         /// As in `client::OperateOnCopy`.
         offline: Option<Box<OfflineTerms>>,
         /// The totals of the counters in the read of `observed`, if the client has them.
-        #[serde(default)]
         seen_totals: Option<Box<crate::object::SeenTotals>>,
+        /// As in `Validate`.
+        may_create: bool,
     },
     /// Bind an operation, and apply nothing. Response: `Bound` or `Refused`. If no response comes,
     /// another replica may be asked to bind it.
@@ -217,8 +221,9 @@ pub enum ReplicaRequest {
         /// As in `client::OperateOnCopy`.
         offline: Option<Box<OfflineTerms>>,
         /// The totals of the counters in the read of `observed`, if the client has them.
-        #[serde(default)]
         seen_totals: Option<Box<crate::object::SeenTotals>>,
+        /// As in `Validate`.
+        may_create: bool,
     },
     /// A request for a watch. Response: `Watch`.
     Watch(WatchRequest),

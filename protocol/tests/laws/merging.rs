@@ -89,9 +89,15 @@ proptest! {
         };
         let object = &parts[0];
         let seen = parts[1].context();
+        // Two things follow from what the key holds: whether a put replaces a second type, and
+        // the birth of a document.
+        prop_assume!(!object.has_value_beside_other_type());
         for made in &history.deltas {
-            let expected = bind(&made.operation, &mint, &object.as_read_by(seen));
-            prop_assert_eq!(bind_seen(&made.operation, &mint, object, seen), expected);
+            let mut operation = made.operation.clone();
+            object.set_birth_in(&mut operation, mint.hlc.wall());
+            let expected = bind(&operation, &mint, &object.as_read_by(seen));
+            let delta = bind_seen(&made.operation, &mint, object, seen);
+            prop_assert_eq!(delta, expected);
         }
     }
 
@@ -103,7 +109,8 @@ proptest! {
         };
         let state = history.deltas.iter().fold(Object::default(), |all, made| merge(&all, &made.delta));
         for made in &history.deltas {
-            let limits = Limits { value_bytes_max: 8, ..none };
+            // The longest value is the birth in a marker.
+            let limits = Limits { value_bytes_max: 37, ..none };
             prop_assert_eq!(validate(&state, &made.delta, &limits, WallTime(0)), Ok(()));
         }
     }

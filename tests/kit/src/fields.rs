@@ -95,7 +95,7 @@ impl History {
         let has_expired = |event: &&Event| match event.change {
             Change::Write(_) => event.expires_at <= time && self.ended.contains(&event.id.actor),
             Change::Add(_) | Change::Append(_) | Change::Remove(_) => {
-                self.field(&event.path).has_expired(event, time)
+                self.field(&event.path).has_ended(event, time)
             }
             Change::Unset => false,
         };
@@ -172,6 +172,12 @@ impl Field<'_> {
         })
     }
 
+    /// Checks that `edit` has expired, or is included in a number that has (rule 5).
+    fn has_ended(&self, edit: &Event, now: u64) -> bool {
+        let is_included = self.values.iter().any(|value| value.includes.contains(&edit.id));
+        self.has_expired(edit, now) || is_included && self.cutoff(now).is_some()
+    }
+
     fn has_expired(&self, edit: &Event, now: u64) -> bool {
         let total = |actor| self.history.sums.get(&actor).copied().unwrap_or(actor);
         self.cutoff(now).is_some_and(|cutoff| self.is_before(edit, cutoff, total))
@@ -199,6 +205,8 @@ struct Event {
     change: Change,
     /// Only values and expiry marks expire by themselves.
     expires_at: u64,
+    /// For a written number, the additions that its writer had seen. They do not apply to it.
+    includes: BTreeSet<EventId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -15,9 +15,6 @@ import { Source, feed } from './collection.js';
 import { checkKey, partsOf } from './handles.js';
 import { preview } from './preview.js';
 
-// Most documents of a collection whose lifetimes a tab remembers from reads of nodes.
-const LIFETIMES_MAX = 10_000;
-
 export class Documents extends Source {
   #access;
   #schema;
@@ -28,10 +25,7 @@ export class Documents extends Source {
     super(access, {
       schema,
       local: (key, reading) => this.#validation(key, reading).document,
-      remote: ({ key, value, lifetime }) => {
-        this.#note(key, lifetime && viewOf(lifetime));
-        return this.#check(key, value).document;
-      },
+      remote: ({ key, value }) => this.#check(key, value).document,
       changed: (key, reading) => {
         const value = this.#validation(key, reading).document;
         return value && { key, value, pending: reading.pending };
@@ -45,7 +39,6 @@ export class Documents extends Source {
     refuseOptions(options);
     const id = document?.id ?? randomHex();
     const write = this.#patch(id, document, 'document');
-    this.#note(id);
     return Object.assign(write, { id });
   }
 
@@ -55,7 +48,6 @@ export class Documents extends Source {
   }
 
   delete(id) {
-    this.#note(id);
     return this.#access.write({ key: checkKey(id), what: 'delete', form: 'document' });
   }
 
@@ -66,7 +58,6 @@ export class Documents extends Source {
         return this.source.get(id);
       throw error;
     });
-    this.#note(id, reading.view);
     return this.#shown(id, reading);
   }
 
@@ -110,15 +101,6 @@ export class Documents extends Source {
       });
     }
     return this.#invalid;
-  }
-
-  // Remembers the expiry times that a node has shown for a document, so that an update keeps them.
-  // Without a `view`, forgets them.
-  #note(id, view) {
-    const { lifetimes } = this.source;
-    lifetimes.delete(id);
-    if (view && !this.source.knows(id)) lifetimes.set(id, view);
-    if (lifetimes.size > LIFETIMES_MAX) lifetimes.delete(lifetimes.keys().next().value);
   }
 
   #shown(id, reading) {
@@ -205,22 +187,11 @@ function byKey(query) {
 const mapEntries = (value, change) =>
   isObject(value) ? Object.fromEntries(Object.entries(value).map(change)) : value;
 
-// Returns a view that has only the expiries of a row's `lifetime`.
-const viewOf = ({ expires_at, fields }) => [
-  {
-    type: fields ? 'map' : 'register',
-    value:
-      fields &&
-      Object.fromEntries(Object.entries(fields).map(([name, field]) => [name, viewOf(field)])),
-    expiresAt: expires_at ?? undefined,
-  },
-];
-
 // Returns the expiry of the value at a path, or else that of its document. Under `delete_wins` a
 // field ends with its document in any case. It gets no expiry of its own for that, because the
 // document may be prolonged before an offline update arrives.
 function keptExpiry(rows, key, path, conflict) {
-  const view = (!rows.knows(key) && rows.lifetimes.get(key)) || rows.get(key)?.view || [];
+  const view = rows.get(key)?.view ?? [];
   // A read of a node can be old. An expiry that has passed would make the update vanish.
   const shown = (view) => view.findLast((one) => rows.knows(key) || !(one.expiresAt <= rows.time));
   const end = shown(view)?.expiresAt;

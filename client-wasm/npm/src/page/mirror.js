@@ -131,8 +131,6 @@ class Rows extends Observable {
   version = 0;
   // Readings that nodes returned for single keys, while the collection was not kept here.
   fetched = new Map();
-  // By key: a view with the expiries that a node has shown last, also in a query (`documents.js`).
-  lifetimes = new Map();
   // By key: the exact value that a query of nodes has shown, if it has long numbers
   // (`values/digits.js`).
   digits = new Map();

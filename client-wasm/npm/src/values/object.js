@@ -7,6 +7,7 @@
 // Invariant: views are those of `protocol/src/crdt/object/projection.rs`. `test/object.test.mjs`
 // compares them.
 
+import { sumOf } from './additions.js';
 import {
   LONG_NUMBER,
   binary,
@@ -43,6 +44,7 @@ let conflict;
 let time;
 let ends;
 let marker;
+let actorsAt;
 
 // Returns the `view` of the object at `offset`, and the time at which the first value in it `ends`.
 // `rules` has the keyspace's `conflict` and the `time`. With `fields` (sorted binary strings),
@@ -51,6 +53,7 @@ export function project(input, offset, rules, fields) {
   ({ conflict, time } = rules);
   ends = Infinity;
   marker = undefined;
+  actorsAt = offset + 2;
   try {
     bodyOffset(input, offset);
     const view = body(placeOf(false, true), fields);
@@ -134,9 +137,12 @@ const VALUES = {
       note(place, one.date);
       ends = Math.min(ends, one.expiry);
     }
+    place.shown = shown;
     place.entries = count > 1 ? distinct(shown, place.isTop) : shown;
     if (shown.length > 0) return place.isMarker ? shown : valuesOf(place.entries);
-    if (!place.isTop) place.cutoff = Math.max(...all.map(expiredAt));
+    if (place.isTop) return;
+    place.cutoff = Math.max(...all.map(expiredAt));
+    place.expired = all;
   },
 
   flag(place) {
@@ -164,18 +170,10 @@ const VALUES = {
   },
 
   counter(place) {
-    let sum;
-    for (let count = next(); count > 0; count -= 6) {
-      next();
-      const added = integer();
-      const subtracted = integer();
-      const addedReset = integer();
-      const subtractedReset = integer();
-      if (place.cutoff ? integer() >> 16n < place.cutoff : skip(1)) continue;
-      // Each writer has its totals, and the parts of them that a reset has taken away.
-      if (added > addedReset) sum = (sum ?? 0n) + added - addedReset;
-      if (subtracted > subtractedReset) sum = (sum ?? 0n) - subtracted + subtractedReset;
-    }
+    place.cells = cells();
+    // What an expired number includes has expired with it.
+    const expired = place.cutoff ? place.expired.flatMap((one) => (one.included ? [one.included] : [])) : [];
+    const sum = sumOf(place.cells, place.cutoff, expired, actors);
     if (sum !== undefined) return saturated((place.sum = sum));
   },
 
@@ -227,12 +225,35 @@ const VALUES = {
 const TYPES = Object.keys(VALUES);
 
 function entry(needsDate) {
-  next();
+  const partsCount = next();
   skip(2);
   const date = needsDate ? integer() : (skip(1), 0);
   const type = isString(bytes[at]) ? text() : CONTENT_TYPES[next()];
   const expiry = bytes[at] === NIL ? (at++, Infinity) : next();
-  return { date, type, expiry, start: span(), end: at, json: undefined };
+  const start = span();
+  const end = at;
+  const included = partsCount > 6 ? cells() : undefined;
+  return { date, type, expiry, start, end, included, json: undefined };
+}
+
+// Reads the cells of a counter, as `additions.js` takes them.
+const cells = () =>
+  Array.from({ length: next() / 6 }, () => ({
+    index: next(),
+    added: integer(),
+    subtracted: integer(),
+    addedReset: integer(),
+    subtractedReset: integer(),
+    date: integer(),
+  }));
+
+// Returns the actor at each index of the object's table.
+function actors() {
+  const position = at;
+  at = actorsAt;
+  const table = Array.from({ length: next() }, integer);
+  at = position;
+  return table;
 }
 
 // Returns when a value has expired. Nodes free the content of such a value, and store that time in
@@ -303,13 +324,15 @@ function valueOf(one, read) {
 
 // Applies the edits of a field to each value that is their base
 // (`protocol/src/crdt/object/edits.rs`).
-function edited(view, { entries, sum, added, removed }) {
+function edited(view, { shown: entries, cells, sum, added, removed }) {
   const [register] = view;
+  // Equal numbers can include different additions, so none is left out before the edits apply.
+  const bases = entries.length > register.value.length ? valuesOf(entries) : register.value;
   const appended =
     added?.sort(([a], [b]) => order(a, b)).map(([, element]) => encoded(element)) ?? [];
   const fits = (value) => (isText(value) ? !/\p{Cs}/u.test(value) : saturated(value) === value);
   entries.forEach((one, index) => {
-    const base = register.value[index];
+    const base = bases[index];
     const type = editedAs(base);
     if (!type || (type === 'set' ? (added ?? removed) : sum) === undefined) return;
     // `1.0` is not an integer, and nodes look only at the first bytes for the type.
@@ -322,7 +345,10 @@ function edited(view, { entries, sum, added, removed }) {
       const kept = base.filter((element) => !removed?.has(element));
       const present = new Set(kept);
       one.json = stringify([...kept, ...appended.filter((element) => !present.has(element))]);
-    } else one.json = `${BigInt(base) + sum}`;
+    } else {
+      const later = one.included ? sumOf(cells, 0, [one.included], actors) : sum;
+      one.json = `${BigInt(base) + (later ?? 0n)}`;
+    }
     view = view.filter((one) => one.type !== type);
   });
   register.value = valuesOf(distinct(entries));

@@ -24,11 +24,11 @@ pub(super) fn write(browser: &mut Browser, operation: Operation) -> WriteId {
 }
 
 /// Returns a patch that adds to `n`, and sets the field `name`.
-fn vote(name: &str) -> Operation {
+pub(super) fn vote(name: &str) -> Operation {
     patch([("n", add(1)), (name, Operation::Put { value: Value::json("true") })])
 }
 
-fn json(object: &Object) -> String {
+pub(super) fn json(object: &Object) -> String {
     Document::of(&object.view(Conflict::DeleteWins, start().wall))
         .map_or_else(String::new, |document| document.json)
 }
@@ -37,10 +37,24 @@ fn shown(browser: &Browser) -> String {
     json(&browser.replica.fetched(&note()).object)
 }
 
-/// Responds to the next request with an error, and lets the pause after it pass. `is_stored`: the
-/// server has taken it.
-fn fail(server: &mut Server, browser: &mut Browser, is_stored: bool, error: RequestError) {
+/// Responds to the reads that come before the next write.
+pub(super) fn finish_reads(server: &mut Server, browser: &mut Browser) {
     browser.settle_store();
+    while matches!(browser.flying.front(), Some((_, DataRequest::Get(_)))) {
+        browser.deliver(server);
+        browser.settle_store();
+    }
+}
+
+/// Responds to the next write with an error, and lets the pause after it pass. `is_stored`: the
+/// server has taken it.
+pub(super) fn fail(
+    server: &mut Server,
+    browser: &mut Browser,
+    is_stored: bool,
+    error: RequestError,
+) {
+    finish_reads(server, browser);
     let (request, body) = browser.flying.pop_front().unwrap();
     if is_stored {
         server.write(browser.now.wall, browser.connection.unwrap(), &body).unwrap();
@@ -186,7 +200,6 @@ fn a_crowded_document_takes_whole_patches_and_a_delete_that_has_missed_a_vote() 
     write(&mut other, vote("b"));
     other.settle(&mut server);
     fail(&mut server, &mut browser, false, RequestError::Crowded);
-    fail(&mut server, &mut browser, false, RequestError::CounterChanged);
     browser.settle(&mut server);
     assert!(server.object(&note()).is_vacant());
 }
@@ -333,7 +346,7 @@ fn writes_to_an_unavailable_collection_wait_and_let_others_pass() {
     write(&mut browser, vote("a"));
     browser.settle_store();
     assert!(
-        matches!(browser.flying.back(), Some((_, DataRequest::Write(write))) if write.place == note())
+        matches!(browser.flying.back(), Some((_, DataRequest::Get(get))) if get.place == note())
     );
     browser.settle(&mut server);
     assert_eq!((browser.replica.pending_count(), browser.replica.given_up_count()), (0, 0));

@@ -17,6 +17,8 @@ use shoal_protocol::object::{
 use shoal_protocol::time::{Day, WallTime};
 
 pub(super) struct Server {
+    /// The horizon that reads name.
+    horizon: Day,
     objects: BTreeMap<Place, Object>,
     /// The place of every change, in order.
     pub(super) feed: Vec<Place>,
@@ -31,6 +33,7 @@ impl Server {
     pub(super) fn new() -> Self {
         let keys = ContextKeys(vec![ContextKey { id: 1, key: [7; 32] }]);
         Self {
+            horizon: Day::NONE,
             objects: BTreeMap::new(),
             feed: Vec::new(),
             keys,
@@ -84,7 +87,7 @@ impl Server {
             context,
             replies: 2,
             weak: false,
-            horizon: Day::NONE,
+            horizon: self.horizon,
         }))
     }
 
@@ -137,6 +140,12 @@ impl Server {
         let delta = Object::of_context(dots.collect());
         self.objects.entry(place.clone()).or_default().merge_into(&delta);
         self.feed.push(place.clone());
+    }
+
+    /// Removes the row of a deleted key, as tombstone GC does at `horizon`.
+    pub(super) fn remove_row(&mut self, place: &Place, horizon: Day) {
+        self.objects.remove(place);
+        self.horizon = horizon;
     }
 
     /// Runs tombstone GC on a key.

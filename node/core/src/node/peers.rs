@@ -397,6 +397,7 @@ mod tests {
             is_blind: true,
             offline: None,
             seen_totals: None,
+            may_create: true,
         });
         rig.peer_request(bind.clone());
         rig.stored(StoreDone::Loaded {

@@ -367,6 +367,7 @@ mod tests {
             is_blind: true,
             offline: None,
             seen_totals: None,
+            may_create: true,
         }));
         rig.peer_request(PeerRequest::Replica(ReplicaRequest::Get {
             place,

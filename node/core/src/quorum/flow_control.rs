@@ -488,6 +488,7 @@ mod tests {
             is_blind: true,
             offline: None,
             seen_totals: None,
+            may_create: true,
         };
         assert!(weight(&request) >= encoded_bytes);
     }

@@ -51,6 +51,7 @@
 //! | what happens | module | entered at |
 //! |---|---|---|
 //! | the first replica is slow or refuses | `validating` | `hedge_validation`, `on_refusal` |
+//! | the first replica lacks the key, and so its type | `validating` | `on_absent` |
 //! | primaries are down, and other nodes stand in | `sloppy_quorum` | `send_to_fallbacks` |
 //! | the client has no session | `binding` | `Write::minted`, `on_delta` |
 //! | the key has replicas in other regions | `relays` | `send_to_relays`, `on_relay_end` |
@@ -80,6 +81,7 @@ mod relays;
 mod restricted;
 mod settling;
 pub(crate) mod sloppy_quorum;
+pub(crate) mod target;
 mod validating;
 pub(crate) mod validators;
 
@@ -153,6 +155,8 @@ enum WriteStage {
 struct WriteQuorum {
     /// The W that the request names; `None` for that of the keyspace.
     w: Option<u8>,
+    /// The W of the keyspace: the fewest replicas that have an earlier write which was not weak.
+    keyspace_w: u8,
     /// Whether only primaries count (strict), or fallbacks in their place, too (sloppy).
     mode: QuorumMode,
     /// The regions that must each have W acks.
@@ -356,7 +360,10 @@ impl Write {
             self.replicas.binding.insert(node);
         }
         // There is no request if the delta was freed after the response; see `settling`.
-        let Some(request) = self.content.payload.request(&self.place, role) else { return };
+        let Some(request) = self.content.payload.request(&self.place, role, self.may_create())
+        else {
+            return;
+        };
         self.replicas.waiting.insert(node);
         cx.send_request(node, request);
     }

@@ -24,7 +24,7 @@ use shoal_protocol::time::{Day, Hlc, WallTime};
 use shoal_storage::RowKey;
 
 use super::serving::{RequestContext, Unserved};
-use super::validating::is_near_limit;
+use super::validating::{check_first_type, is_near_limit};
 use super::{Replica, ReplicaEffect};
 use crate::rules::Rule;
 
@@ -44,6 +44,8 @@ pub(super) struct Basis<'a> {
     pub(super) offline: Option<&'a OfflineTerms>,
     /// Whether the request is `Mint`, not `Bind`.
     pub(super) is_mint: bool,
+    /// Whether the operation may give its type to a key that this replica lacks.
+    pub(super) may_create: bool,
 }
 
 impl Basis<'_> {
@@ -195,6 +197,7 @@ impl<T: Clone> Replica<T> {
             Mint { dot, prev, hlc, total: None },
             self.calendar.horizon,
         )?;
+        check_first_type(visible, &delta, basis.may_create, cx.now.wall)?;
         checks.check_content(visible, &delta, basis.offline.is_none())?;
         let bytes = delta.encode();
         self.amplification.add(
@@ -380,6 +383,7 @@ mod tests {
             offline: None,
             seen_totals: None,
             is_mint: true,
+            may_create: true,
         };
         let check = |visible| basis.check(&Operation::Delete, visible, Day::NONE);
         let empty = Object::default();

@@ -97,11 +97,19 @@ impl<T: Clone> Replica<T> {
                 let wanted = WantedCopy { have: *have, bytes_max: *bytes_max, footprint };
                 self.read(cx, &key(place), wanted)
             }
-            ReplicaRequest::Validate { place, delta, optional_session, must_win, has_read } => {
+            ReplicaRequest::Validate {
+                place,
+                delta,
+                optional_session,
+                must_win,
+                has_read,
+                may_create,
+            } => {
                 let terms = WriterTerms {
                     optional_session: *optional_session,
                     must_win: *must_win,
                     has_read: *has_read,
+                    may_create: *may_create,
                 };
                 self.validate(cx, &key(place), delta, terms)
             }
@@ -136,6 +144,7 @@ impl<T: Clone> Replica<T> {
                 is_blind,
                 offline,
                 seen_totals,
+                may_create,
             }
             | ReplicaRequest::Bind {
                 place,
@@ -146,6 +155,7 @@ impl<T: Clone> Replica<T> {
                 is_blind,
                 offline,
                 seen_totals,
+                may_create,
             } => {
                 operation.expire_values_by_default(*expires_at);
                 let observed = observed.as_deref();
@@ -157,6 +167,7 @@ impl<T: Clone> Replica<T> {
                     is_blind: *is_blind,
                     offline,
                     is_mint,
+                    may_create: *may_create,
                 };
                 self.bind(cx, &key(place), operation, basis)
             }

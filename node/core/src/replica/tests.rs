@@ -111,6 +111,7 @@ impl Bench {
                 optional_session: None,
                 must_win: false,
                 has_read: false,
+                may_create: true,
             },
         );
     }
@@ -345,6 +346,7 @@ fn operations_that_wait_for_an_author_leave_places_to_other_principals() {
             is_blind: true,
             offline: None,
             seen_totals: None,
+            may_create: true,
         };
         bench.request(tenant, request);
         bench.complete(&Object::default());

@@ -17,7 +17,9 @@ use std::mem::take;
 use bytes::Bytes;
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Limits, Object, floors_known, validate_concurrent};
+use shoal_protocol::object::{
+    Conflict, Limits, Object, TypeTag, floors_known, validate_concurrent,
+};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::{Calendar, Now, WallTime};
 use shoal_storage::RowKey;
@@ -38,6 +40,8 @@ pub(super) struct WriterTerms {
     /// Whether the delta is a patch that is based on a read. Values of another type then count as
     /// concurrent with it, not as a mistake.
     pub(super) has_read: bool,
+    /// Whether the write may give its type to a key that this replica lacks.
+    pub(super) may_create: bool,
 }
 
 impl<T: Clone> Replica<T> {
@@ -48,7 +52,7 @@ impl<T: Clone> Replica<T> {
         cx: RequestContext<'_, T>,
         key: &RowKey,
         bytes: &mut Bytes,
-        WriterTerms { optional_session, must_win, has_read }: WriterTerms,
+        WriterTerms { optional_session, must_win, has_read, may_create }: WriterTerms,
     ) -> Result<(), Unserved> {
         // One very busy key must not fill the memtable faster than it can be flushed.
         if self.store.awaits_flush(key) {
@@ -68,10 +72,21 @@ impl<T: Clone> Replica<T> {
         // Decode the delta only now. While the request waited for its row, the decoded form could
         // have taken many times the memory.
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
+        check_first_type(object, &delta, may_create, cx.now.wall)?;
         match checks.check_content(object, &delta, must_win) {
             // The context has too many gaps for this session, but a write without one leaves none.
             Err(Refusal::Request(error))
                 if optional_session.is_some() && error.is_crowding_by_gaps() =>
+            {
+                return Err(Refusal::Request(RequestError::Crowded).into());
+            }
+            // Concurrent first writes have left the key with two types. A put must replace both,
+            // which only one that a replica binds can do without a read.
+            Err(Refusal::Request(RequestError::WrongType {
+                wanted: TypeTag::Register, ..
+            })) if optional_session.is_some()
+                && must_win
+                && object.has_value_beside_other_type() =>
             {
                 return Err(Refusal::Request(RequestError::Crowded).into());
             }
@@ -167,6 +182,22 @@ impl WriteChecks<'_> {
         disk.admit(self.write, current, delta)?;
         quotas.admit(self.now.instant, self.key, current, delta).map_err(Refusal::Request)
     }
+}
+
+/// Refuses to make a counter, a set or a flag of a key that shows nothing here, unless the write
+/// `may_create` one. This replica may only have missed a write of another type. Values are exempt,
+/// because each first put would otherwise take a further round trip.
+pub(super) fn check_first_type(
+    current: &Object,
+    delta: &Object,
+    may_create: bool,
+    wall: WallTime,
+) -> Result<(), Refusal> {
+    let is_checked = |tag| matches!(tag, TypeTag::Counter | TypeTag::Set | TypeTag::Flag);
+    let is_first = !may_create
+        && delta.live_types().any(is_checked)
+        && current.is_absent(Conflict::Siblings, wall);
+    if is_first && !Rule::FirstTypeNeedsQuorum.is_broken() { Err(Refusal::Absent) } else { Ok(()) }
 }
 
 /// Checks that no older value of a last-write-wins key hides the value of `delta` by a later date.

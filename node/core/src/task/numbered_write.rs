@@ -29,6 +29,7 @@ use shoal_protocol::object::{Footprint, Numbered, Object, Operation};
 
 use super::{Call, RequestResult, TaskContext};
 use crate::quorum::op::Op;
+use crate::quorum::write::target::{check_write, inherit_lifetime};
 use crate::quorum::{self, ClusterView, OP_BYTES, validate};
 
 #[derive(Debug)]
@@ -205,15 +206,19 @@ impl NumberedTask {
         }
         let Operate { place, operation, context, w, quorum, .. } = &self.operate;
         let wall = cx.cluster.now.wall;
-        let seen = self.seen(cx)?;
-        let seen_totals = validate::seen_totals(context.as_ref())?;
+        let conflict = self.spec.conflict();
+        // A new document replaces all that the deleted one has left, whatever its client has read.
+        let is_created_anew =
+            self.read_error.is_none() && found.is_created_anew_by(operation, conflict, wall);
+        let seen = self.seen(cx)?.filter(|_| !is_created_anew);
+        let seen_totals = validate::seen_totals(context.as_ref())?.filter(|_| !is_created_anew);
         let numbered =
             Numbered { seen_totals: seen_totals.as_ref(), ..self.numbered(cx, seen.as_ref()) };
 
         let is_ahead = |seen: &Context| {
             !seen.is_empty() && (read.is_none() || !found.context().covers_all(seen))
         };
-        match (found.check_target(operation, self.spec.conflict(), wall), &self.read_error) {
+        match (check_write(found, operation, conflict, seen.as_ref(), wall), &self.read_error) {
             // Only a quorum proves that a document is absent. A client that has read a later state
             // knows better.
             (Err(RequestError::NoDocument), Some(_)) if seen.as_ref().is_some_and(is_ahead) => {}
@@ -221,7 +226,9 @@ impl NumberedTask {
             (verdict, _) => verdict?,
         }
 
-        let delta = numbered.bind(found, wall)?.encode();
+        let mut adapted = operation.clone();
+        inherit_lifetime(found, &mut adapted, conflict, wall);
+        let delta = numbered.bind_as(&adapted, found, wall)?.encode();
         // The delta can exceed what a session may send, if it resets very many counters. The
         // operation then goes without its session, and a replica binds it.
         Ok(Object::decode_delta(&delta).is_ok().then(|| Write {
@@ -238,7 +245,8 @@ impl NumberedTask {
             can_fall_back: found.context().max(cx.client.session) == 0,
             is_restore: false,
             must_win: false,
-            has_read: matches!(operation, Operation::Patch(_)),
+            // For an edit, this only spares the replicas the question whether the key has a type.
+            has_read: matches!(operation, Operation::Patch(_)) || operation.value().is_none(),
             level: self.operate.level,
         }))
     }

@@ -460,7 +460,7 @@ async fn put_versioned(
 fn add(batch: &mut Batch, key: &Key, snapshot: Option<&Snapshot>, operation: Operation) {
     match snapshot {
         Some(snapshot) => batch.operate_on(&key.new_lifetime(), snapshot, operation),
-        None => batch.operate(key, operation),
+        None => batch.operate(&key.new_lifetime(), operation),
     }
 }
 

@@ -11,6 +11,7 @@ use crate::causality::{Context, Dot};
 use crate::id::Actor;
 use crate::object::Object;
 use crate::object::body::Body;
+use crate::object::counter::{Cell, Counter};
 use crate::object::join::DotStore;
 use crate::object::patch::DOTS_MAX;
 use crate::time::Day;
@@ -164,10 +165,19 @@ fn body_floors_known(current: &Body, delta: &Body, horizon: Day) -> bool {
     let absent = Body::default();
     let is_known_below =
         |(field, body)| body_floors_known(current.map.get(field).unwrap_or(&absent), body, horizon);
-    delta.counter.iter().all(|(actor, cell)| {
-        let known = current.counter.cell(actor).totals();
-        cell.pr <= known.p && cell.nr <= known.n || actor.has_ended_by(horizon)
-    }) && delta.map.iter().all(is_known_below)
+    let is_known = |(actor, cell): (Actor, &Cell)| {
+        let is_within = |counter: &Counter| {
+            let known = counter.cell(actor).totals();
+            cell.pr <= known.p && cell.nr <= known.n
+        };
+        // A number can arrive before the additions that it includes.
+        is_within(&current.counter)
+            || actor.has_ended_by(horizon)
+            || is_within(&current.included_in(|_, _| true).joined(&current.counter))
+    };
+    delta.counter.iter().all(is_known)
+        && delta.included_in(|_, _| true).iter().all(is_known)
+        && delta.map.iter().all(is_known_below)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@
 //! Source: docs/design/data-model.md#binding.
 //! Invariants: whole writes, and `Replace` and `Delete` at the top level, cover the whole observed
 //! context, because a client may hold nothing but an encoded context. The exception is an observer
-//! that lacks a write (see `remove_all`). Every other operation covers only dots of its own actor,
+//! that lacks a write (see `remove_all`), and the edits that a write keeps (`kept.rs`). Every other operation covers only dots of its own actor,
 //! and declares in `gone` which dots are gone from its place. A bound delta is always merged, even
 //! if its dot is known already.
 
@@ -35,7 +35,9 @@ use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
 use crate::object::register::Entry;
 use crate::object::value::Value;
-use crate::object::{DEPTH_MAX, Element, Object, Operation, PatchError, Path, SeenTotals, TypeTag};
+use crate::object::{
+    DEPTH_MAX, Element, MARKER_FIELD, Object, Operation, PatchError, Path, SeenTotals, TypeTag,
+};
 use crate::time::Hlc;
 
 /// The values that the minter chooses for one operation.
@@ -161,6 +163,8 @@ pub fn own_total(observed: &Object, actor: Actor, path: &[String]) -> Totals {
 struct Binding<'a> {
     /// Has the dot of the current part.
     mint: Mint,
+    /// The number of the dot for the next expiry mark.
+    mark_number: u64,
     /// The totals for the additions that are not bound yet.
     totals: &'a [Totals],
     observed: &'a Object,
@@ -184,6 +188,7 @@ impl<'a> Binding<'a> {
         let (context, path, gone) = Default::default();
         Self {
             mint,
+            mark_number: 0,
             totals,
             observed,
             whole: observed,
@@ -223,13 +228,31 @@ impl<'a> Binding<'a> {
         self.gone.settle(&self.context);
         let mut delta =
             Object { gone: self.gone, ..Object::new(self.context, body.joined(revived)) };
+        let inherited = self.observed.included_in_replaced(&delta);
+        if !inherited.is_empty() {
+            delta.body = delta.body.joined(inherited);
+            delta.weight = delta.body.weight();
+        }
         delta.sum_resets_below_floor();
+
+        // So far, the delta removes all edits that it has seen in the fields that it writes. But a
+        // concurrent value may win, and then needs them.
+        delta.include_resets();
+        delta.keep_edits(operation, self.observed);
+        if operation.changes_fields() && self.seen.covers_all(&whole.rebirth()) {
+            delta.note_seen(&whole.rebirth());
+        }
         Ok(delta)
     }
 
     fn top_level(&mut self, operation: &Operation) -> Result<Body, BindError> {
         match operation {
             Operation::Replace { value } => {
+                self.remove_all();
+                Ok(Body { register: self.write(value), ..self.observed.body.floors() })
+            }
+            // Concurrent first writes have left the key with a value and another type.
+            Operation::Put { value } if self.observed.has_value_beside_other_type() => {
                 self.remove_all();
                 Ok(Body { register: self.write(value), ..self.observed.body.floors() })
             }
@@ -370,7 +393,13 @@ impl<'a> Binding<'a> {
     }
 
     fn write(&self, value: &Value) -> DotMap<Entry> {
-        DotMap::one(self.mint.dot, Entry { hlc: self.mint.hlc, value: value.clone() })
+        let is_unborn_marker = self.path == [MARKER_FIELD] && value.is_placeholder();
+        let value = if is_unborn_marker {
+            self.whole.next_marker(value, self.mint.hlc.wall())
+        } else {
+            value.clone()
+        };
+        DotMap::one(self.mint.dot, Entry::new(self.mint.hlc, value))
     }
 
     /// Removes everything that the observed context covers, and adds that context to the delta's.

@@ -49,10 +49,10 @@ impl Body {
         }
     }
 
-    /// Returns only what was reset, of all counters at and below this place.
+    /// Returns only what was reset or is included in a number, at and below this place.
     pub(crate) fn resets(&self) -> Self {
         Self {
-            counter: self.counter.resets(),
+            counter: self.counter.resets().joined(&self.included_in(|_, _| true)),
             map: self.map.counting_parts(&|_, field| field.resets()),
             ..Self::default()
         }
@@ -266,11 +266,17 @@ impl Body {
         }
     }
 
-    /// Calls `visit` with every counter cell at or below this place.
+    /// Calls `visit` with every counter cell at or below this place, and with the floors that
+    /// numbers include.
     pub(crate) fn each_cell(&self, visit: &mut dyn FnMut(Actor, &Cell)) {
-        let Self { register: _, flag: _, set: _, marks: _, counter, map } = self;
+        let Self { register, flag: _, set: _, marks: _, counter, map } = self;
         for (actor, cell) in counter.iter() {
             visit(actor, cell);
+        }
+        for floors in register.iter().filter_map(|(_, entry)| entry.included.floors()) {
+            for (actor, cell) in floors.iter() {
+                visit(actor, cell);
+            }
         }
         for field in map.counting() {
             field.each_cell(visit);
@@ -325,8 +331,10 @@ impl DotStore for Body {
     }
 
     fn has_cells(&self) -> bool {
-        let Self { register: _, flag: _, set: _, marks: _, counter, map } = self;
-        !counter.is_empty() || map.has_cells()
+        let Self { register, flag: _, set: _, marks: _, counter, map } = self;
+        !counter.is_empty()
+            || map.has_cells()
+            || register.iter().any(|(_, entry)| entry.included.floors().is_some())
     }
 
     fn merge(&mut self, other: &Self, join: &mut Join<'_>, covered: &[Dot]) {

@@ -27,6 +27,7 @@ use crate::object::counter::{CELL_WEIGHT, Cell, Counter};
 use crate::object::dot_map::{DotMap, DotSet};
 use crate::object::element::Element;
 use crate::object::gone::{Gone, Part, Spot};
+use crate::object::included::Included;
 use crate::object::join::DotStore;
 use crate::object::keyed::{FIELD_WEIGHT, Key, Keyed};
 use crate::object::register::Entry;
@@ -44,8 +45,8 @@ const DELTA_WEIGHT_MAX: usize = 8 << 20;
 const DELTA_DOTS_MAX: usize = 4 * PATCH_PARTS_MAX;
 /// Most places from which a client's delta says that something is gone. A part of a patch names
 /// one, or two if it writes an array or changes the type of its field. An offline write names one
-/// more.
-const DELTA_PLACES_MAX: usize = 2 * PATCH_PARTS_MAX + 1;
+/// more, and so does a note (`kept.rs`).
+const DELTA_PLACES_MAX: usize = 2 * PATCH_PARTS_MAX + 2;
 /// Most fields in the path of such a place. `validate` allows far fewer, with a clearer error.
 const DELTA_LEVELS_MAX: usize = 4 * DEPTH_MAX;
 /// Most actors and range bounds in the contexts of a client's delta. It is more than a delta needs
@@ -275,7 +276,7 @@ impl BodyReader<'_> {
             let is_marks = number == MARKS_TAG && depth > 0;
             let is_empty = match if is_marks { TypeTag::Set } else { type_tag(number)? } {
                 TypeTag::Register => {
-                    body.register = self.register()?;
+                    body.register = self.register(depth)?;
                     body.register.is_empty()
                 }
                 TypeTag::Flag => {
@@ -384,11 +385,14 @@ impl BodyReader<'_> {
         Ok(gone)
     }
 
-    fn register(&mut self) -> Result<DotMap<Entry>, DecodeError> {
+    fn register(&mut self, depth: usize) -> Result<DotMap<Entry>, DecodeError> {
         let count = self.reader.array()?;
         let mut entries = DotMap::for_count(count);
         for _ in 0..count {
-            if self.reader.array()? != 6 {
+            // Only a value in a field can include additions.
+            let parts_count = self.reader.array()?;
+            let has_included = parts_count == 7 && depth > 0;
+            if parts_count != 6 && !has_included {
                 return Err(DecodeError::expected("[actor, n, hlc, content type, expiry, bytes]"));
             }
             let dot = self.dot()?;
@@ -400,12 +404,22 @@ impl BodyReader<'_> {
             } else {
                 Some(WallTime(self.reader.uint()?))
             };
-            let bytes = self.reader.bin()?;
-            ascending(
-                entries.push(dot, Entry { hlc, value: Value { content_type, bytes, expires_at } }),
-            )?;
+            let value = Value { content_type, bytes: self.reader.bin()?, expires_at };
+            let included = if has_included { self.included()? } else { Included::default() };
+            ascending(entries.push(dot, Entry { hlc, value, included }))?;
         }
         Ok(entries)
+    }
+
+    fn included(&mut self) -> Result<Included, DecodeError> {
+        let floors = self.counter()?;
+        if floors.is_empty() {
+            return Err(NO_EMPTY);
+        }
+        if floors.iter().any(|(_, cell)| *cell != cell.floor()) {
+            return Err(DecodeError::not_canonical("included additions are floors"));
+        }
+        Ok(Included::new(floors))
     }
 
     fn content_type(&mut self) -> Result<ContentType, DecodeError> {

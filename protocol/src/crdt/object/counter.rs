@@ -16,6 +16,7 @@ mod sum;
 
 use serde::{Deserialize, Serialize};
 
+use crate::causality::Context;
 use crate::id::Actor;
 use crate::object::join::Join;
 use crate::sorted::SortedMap;
@@ -226,6 +227,12 @@ impl Counter {
                 .filter(|(actor, cell)| keep(*actor, cell))
                 .map(|(actor, cell)| (actor, *cell)),
         )
+    }
+
+    /// Returns the merge of two counters that belong to no object.
+    pub(crate) fn joined(mut self, other: &Self) -> Self {
+        self.merge(other, &mut Join::new(&Context::default()));
+        self
     }
 
     pub(crate) fn merge(&mut self, other: &Self, join: &mut Join<'_>) {

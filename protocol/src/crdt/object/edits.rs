@@ -2,8 +2,8 @@
 //! array.
 //!
 //! Shape: a field keeps written values in its register, and edits in its counter, its set and its
-//! removal `marks`. They merge separately, and a read applies all edits to each shown value that is
-//! a `base` for them. When the last shown value expires, so do the edits that are dated before that
+//! removal `marks`. They merge separately, and a read applies the edits to each shown value that is
+//! a `base` for them, except the additions that a number has `included`. When the last shown value expires, so do the edits that are dated before that
 //! moment, the field's *cutoff*.
 //! Source: docs/design/fields.md.
 //! Invariant: an edit never changes a stored value, so concurrent edits cannot undo each other.
@@ -65,16 +65,35 @@ impl Body {
 
     /// Returns the edits of this field that are dated before `cutoff`: the dots of elements and
     /// marks, and the counter floors (the totals that a reset has seen) that would remove the
-    /// additions.
+    /// additions, with all that the expired numbers include.
     pub(super) fn edits_before(&self, cutoff: WallTime) -> (impl Iterator<Item = Dot>, Counter) {
         let entries = self.set.iter().chain(self.marks.iter()).flat_map(|(_, dots)| dots.iter());
         let dots = entries.filter(move |(_, date)| date.wall() < cutoff).map(|(dot, _)| dot);
-        (dots, self.counter.only(|_, cell| cell.is_live() && cell.date.wall() < cutoff).floors())
+        let expired = self.counter.only(|_, cell| cell.is_live() && cell.date.wall() < cutoff);
+        let included = self.included_in(|_, _| true).beyond(&self.counter);
+        (dots, expired.floors().joined(&included))
     }
 
-    /// Returns a written number with the additions to this field; `None` if it is not their base.
-    pub(super) fn edited_number(&self, value: &Value) -> Option<i128> {
-        Some(i128::from(value.integer()?) + self.counter.sum_since(WallTime(0)).unwrap_or(0))
+    /// Returns the sum of the additions that show without a written number; `None` if there are
+    /// none. Those before the `cutoff` have expired, and so has all that the expired values include.
+    pub(super) fn sum_since(&self, cutoff: WallTime, conflict: Conflict) -> Option<i128> {
+        if cutoff.0 == 0 || !self.counter.is_live() {
+            return self.counter.sum_since(cutoff);
+        }
+        let only = winner(&self.register).filter(|_| conflict.is_lww()).map(|(dot, _)| dot);
+        let included = self.included_in(|dot, _| only.is_none_or(|only| only == dot));
+        self.counter.beyond_floors(&included).sum_since(cutoff)
+    }
+
+    /// Returns a written number with the additions that it does not include; `None` if the value is
+    /// not their base.
+    pub(super) fn edited_number(&self, entry: &Entry) -> Option<i128> {
+        let written = i128::from(entry.value.integer()?);
+        let added = match entry.included.floors() {
+            Some(floors) => self.counter.beyond_floors(floors).sum_since(WallTime(0)),
+            None => self.counter.sum_since(WallTime(0)),
+        };
+        Some(written + added.unwrap_or(0))
     }
 
     /// Returns a written array with the edits of this field; `None` if it is not their base. A mark
@@ -98,11 +117,12 @@ impl Body {
     }
 
     /// Returns a written value as a reader sees it.
-    pub(super) fn edited(&self, value: &Value) -> Value {
+    pub(super) fn edited(&self, entry: &Entry) -> Value {
+        let value = &entry.value;
         let number = || {
             self.counter
                 .is_live()
-                .then(|| self.edited_number(value))?
+                .then(|| self.edited_number(entry))?
                 .map(|number| number.to_string())
         };
         let array = || {

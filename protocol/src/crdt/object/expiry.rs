@@ -2,7 +2,7 @@
 //!
 //! Shape: under `siblings` an expired value is removed like a deleted one. Under `lww` it must
 //! still hide older values that arrive late. So it is *emptied*: it keeps its dot and its hlc, and
-//! loses everything else. A value in a map field is emptied in every keyspace. It also keeps the
+//! loses its content. A value in a map field is emptied in every keyspace. It also keeps the
 //! time of its expiry, at which its `edits` end. Sweeps drop surplus removal `marks` in the same
 //! pass.
 //! Source: docs/design/data-model.md#values.
@@ -141,7 +141,7 @@ fn expire(
         body.register.replace(join, |entry| {
             let time = due(entry)?.0.to_be_bytes();
             let bytes = Bytes::copy_from_slice(if is_field { &time } else { &[] });
-            Some(Entry { hlc: entry.hlc, value: Value { bytes, ..Value::emptied() } })
+            Some(Entry { value: Value { bytes, ..Value::emptied() }, ..entry.clone() })
         });
     } else {
         body.register.retain(join, |_, entry| due(entry).is_none());

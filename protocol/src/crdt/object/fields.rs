@@ -75,7 +75,7 @@ impl Object {
             for (_, entry) in body.register.iter() {
                 let is_base =
                     rest.is_empty() && body.counter.is_live() && entry.value.integer().is_some();
-                let edited = is_base.then(|| body.edited(&entry.value));
+                let edited = is_base.then(|| body.edited(entry));
                 visit(FieldContent::Value { value: edited.as_ref().unwrap_or(&entry.value), rest });
             }
             let Some((field, below)) = rest.split_first() else { break };
@@ -88,10 +88,7 @@ impl Object {
             visit(FieldContent::Flag);
         }
         if body.counter.is_live() {
-            for sum in baseless_cutoffs(body)
-                .into_iter()
-                .filter_map(|cutoff| body.counter.sum_since(cutoff))
-            {
+            for sum in baseless_sums(body) {
                 visit(FieldContent::Counter(clamp_to_i64(sum)));
             }
         }
@@ -101,17 +98,17 @@ impl Object {
     }
 }
 
-/// Returns the cutoffs with which a field can show its additions without a written number, at any
-/// time and in any keyspace.
-fn baseless_cutoffs(field: &Body) -> BTreeSet<WallTime> {
+/// Returns the sums of additions that a field can show without a written number, at any time and in
+/// any keyspace.
+fn baseless_sums(field: &Body) -> BTreeSet<i128> {
     let expiries = field.register.iter().filter_map(|(_, entry)| entry.value.expires_at);
-    let mut cutoffs = BTreeSet::new();
+    let mut sums = BTreeSet::new();
     for wall in expiries.chain([WallTime(0)]) {
         for conflict in [Conflict::Siblings, Conflict::Lww] {
             if shown_entries(field, conflict, wall).all(|entry| entry.value.integer().is_none()) {
-                cutoffs.insert(field.cutoff(conflict, wall));
+                sums.extend(field.sum_since(field.cutoff(conflict, wall), conflict));
             }
         }
     }
-    cutoffs
+    sums
 }

@@ -53,7 +53,8 @@ impl Object {
         drop_emptied(&mut self.body, &mut join, horizon);
         self.weight = join.finish(self.weight);
         if self.has_ended_cells(horizon) {
-            self.change_counters(&Body::default(), &|counter, _| counter.purged(horizon));
+            self.body = with_purged_counters(&self.body, horizon);
+            self.weight = self.body.weight();
         }
         self.context.raise(horizon);
         self.gone.settle(&self.context);
@@ -242,7 +243,9 @@ impl Object {
     /// cell shares them. Otherwise the result would depend on which delta reaches a replica first.
     pub(super) fn has_regular_sums(&self) -> bool {
         let merged = |counter: &Counter, nothing: &Counter| nothing.merged_around_sums(counter);
-        !self.has_sums() || with_counters(&self.body, &Body::default(), &merged) == self.body
+        !self.has_sums()
+            || with_counters(&self.body, &Body::default(), &merged) == self.body
+                && includes_regular_sums(&self.body)
     }
 
     fn has_ended_cells(&self, day: Day) -> bool {
@@ -284,6 +287,25 @@ pub(super) fn with_counters(body: &Body, other: &Body, change: &CounterChange<'_
     }
 }
 
+/// Sums the cells of the actors that have ended by `horizon`, also where numbers include them.
+fn with_purged_counters(body: &Body, horizon: Day) -> Body {
+    let Body { register, flag, set, marks, counter, map } = body;
+    let mut purged = register.clone();
+    for (dot, entry) in register.iter() {
+        if let Some(new) = purged.value_mut(dot) {
+            new.included = entry.included.purged(counter, horizon);
+        }
+    }
+    Body {
+        register: purged,
+        flag: flag.clone(),
+        set: set.clone(),
+        marks: marks.clone(),
+        counter: counter.purged(horizon),
+        map: map.parts(&|_, field| with_purged_counters(field, horizon)),
+    }
+}
+
 fn resets_unknown_cell(current: &Body, delta: &Body) -> bool {
     let nowhere = Body::default();
     delta.counter.iter().any(|(actor, cell)| !cell.is_live() && !current.counter.contains(actor))
@@ -304,6 +326,12 @@ fn above_floor(counter: &Counter, own_floor: Day, whole: &Counter, floor: Day) -
     counter.only(|actor, cell| {
         !actor.has_ended_by(floor) || sums.overlap(actor) || is_needed(actor, cell)
     })
+}
+
+fn includes_regular_sums(body: &Body) -> bool {
+    let mut included = body.register.iter().filter_map(|(_, entry)| entry.included.floors());
+    included.all(|floors| Counter::default().merged_around_sums(floors) == *floors)
+        && body.map.counting().all(includes_regular_sums)
 }
 
 /// Returns whether a counter will have fewer cells when all its actors are purged.

@@ -70,6 +70,10 @@ impl Gone {
         self.spots.iter()
     }
 
+    pub(crate) fn get(&self, spot: &Spot) -> Option<&Context> {
+        self.spots.get(spot)
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.spots.len()
     }

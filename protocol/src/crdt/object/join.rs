@@ -166,7 +166,7 @@ pub(crate) trait DotStore: Default {
     fn marks_count(&self) -> usize {
         0
     }
-    /// Returns whether there are any counter cells. They stay until their actors are purged.
+    /// Returns whether there are any counter cells, or numbers that include some.
     fn has_cells(&self) -> bool {
         false
     }

@@ -177,7 +177,7 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         join: &mut Join<'_>,
         mut change: impl FnMut(&mut V, &mut Join<'_>),
     ) {
-        let Some(Parts { stores, index, .. }) = self.0.as_deref_mut() else { return };
+        let Some(Parts { stores, index, counting, .. }) = self.0.as_deref_mut() else { return };
         let mut dots = Vec::new();
         for (key, store) in stores.iter_mut() {
             for dot in store.dots() {
@@ -186,6 +186,9 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
             let nested_before = store.nested_weight();
             change(store, join);
             join.change(nested_before, store.nested_weight());
+            if !counting.is_empty() && !store.has_cells() {
+                counting.remove(key);
+            }
 
             // Keys can be long, so their addresses are compared.
             while let Some(dot) = dots.pop() {
@@ -323,6 +326,9 @@ impl<K: Key, V: DotStore> Parts<K, V> {
             self.marks_count = self.marks_count + mine.marks_count() - marks_before;
             if theirs.has_cells() && mine.has_cells() && !self.counting.contains(own_key) {
                 self.counting.insert(Arc::clone(own_key));
+            } else if !self.counting.is_empty() && !mine.has_cells() {
+                // A replica can have a number without the cells that it includes.
+                self.counting.remove(own_key);
             }
 
             for dot in covered.iter().copied().chain(theirs.dots()) {

@@ -93,7 +93,7 @@ mod tests {
     fn every_live_piece_names_its_writer_and_its_place() {
         let a = Dot { actor: Actor(1), n: 4 };
         let b = Dot { actor: Actor(2), n: 9 };
-        let entry = Entry { hlc: Hlc(7), value: Value::json("1") };
+        let entry = Entry::new(Hlc(7), Value::json("1"));
         let field = Body {
             set: Keyed::one(Element::Int(5), DotMap::one(b, Hlc(0))),
             counter: Counter::from_cells(std::iter::once((

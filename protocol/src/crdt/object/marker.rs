@@ -3,18 +3,19 @@
 //!
 //! Shape: a register, so that it expires together with the values of its write. Under
 //! `delete_wins`, a map without a marker is a *fragment*, which reads hide. In every keyspace, a
-//! marker alone is the empty document.
+//! marker alone is the empty document. Its value says which document it is (`birth.rs`).
 //! Source: docs/design/data-model.md#delete-wins.
 //! Invariant: merges do not know the marker. So a patch that overtakes the creation of its document
 //! is kept.
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::RequestError;
+use crate::causality::Context;
 use crate::id::{Actor, KeyspaceId};
 use crate::object::body::Body;
+use crate::object::join::DotStore;
 use crate::object::projection::{is_absent, shown_entries};
-use crate::object::{Conflict, Object, Operation, TypeTag};
+use crate::object::{Conflict, Object, TypeTag};
 use crate::time::{Day, WallTime};
 
 /// The name of the marker's field at the top level. Only the empty name sorts before it.
@@ -28,49 +29,7 @@ pub struct DocumentLifetime {
     pub expires_at: Option<WallTime>,
 }
 
-impl Operation {
-    /// Returns whether the operation changes fields that show only if their document exists.
-    #[must_use]
-    pub fn needs_document(&self, conflict: Conflict) -> bool {
-        conflict == Conflict::DeleteWins && self.changes_fields()
-    }
-
-    fn changes_fields(&self) -> bool {
-        if let Self::Patch(patch) = self {
-            return !patch.is_whole();
-        }
-        matches!(self, Self::MapUpdate { .. }) && self.brings_content()
-    }
-}
-
 impl Object {
-    /// Checks that this object, the result of a read, can show the fields that `operation` changes.
-    ///
-    /// # Errors
-    /// `WrongType`: the key holds something other than a map. `NoDocument`: it is absent, under
-    /// `delete_wins`.
-    pub fn check_target(
-        &self,
-        operation: &Operation,
-        conflict: Conflict,
-        wall: WallTime,
-    ) -> Result<(), RequestError> {
-        if self.is_absent(conflict, wall) {
-            return if operation.needs_document(conflict) {
-                Err(RequestError::NoDocument)
-            } else {
-                Ok(())
-            };
-        }
-        let found = self
-            .live_types()
-            .last()
-            .filter(|found| *found != TypeTag::Map && operation.changes_fields());
-        found.map_or(Ok(()), |found| {
-            Err(RequestError::WrongType { found, wanted: TypeTag::Map, field: Vec::new() })
-        })
-    }
-
     /// Returns the lifetime of the marker; `None` if no marker is live at `wall`.
     #[must_use]
     pub fn document_lifetime(
@@ -82,6 +41,12 @@ impl Object {
             shown_entries(self.marker()?, conflict, wall).map(|entry| entry.value.expires_at);
         ends.max_by_key(|end| (end.is_none(), *end))
             .map(|expires_at| DocumentLifetime { expires_at })
+    }
+
+    /// Returns the dots of the marker.
+    #[must_use]
+    pub fn marker_dots(&self) -> Context {
+        self.marker().into_iter().flat_map(|marker| marker.register.dots()).collect()
     }
 
     /// Returns whether the object is vacant, or a fragment.

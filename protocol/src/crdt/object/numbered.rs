@@ -53,6 +53,20 @@ impl Numbered<'_> {
     /// of the session, or the operation is invalid or may reset additions that its client has not
     /// seen.
     pub fn bind(&self, found: &Object, wall: WallTime) -> Result<Object, RequestError> {
+        self.bind_as(self.operation, found, wall)
+    }
+
+    /// Does the same for an `operation` that was adapted to `found`, such as by its lifetime. The
+    /// dot follows from the original one, because another attempt may find something else.
+    ///
+    /// # Errors
+    /// As for `bind`.
+    pub fn bind_as(
+        &self,
+        operation: &Operation,
+        found: &Object,
+        wall: WallTime,
+    ) -> Result<Object, RequestError> {
         // With a gap in the session's dots, `found` may lack some of its totals, and the delta
         // could differ from that of another attempt.
         let last = Dot { actor: self.session, n: found.context().max(self.session) };
@@ -76,20 +90,17 @@ impl Numbered<'_> {
             return Err(RequestError::NumberTooEarly { number, last: last_number });
         }
 
-        if self
-            .seen
-            .is_some_and(|seen| !found.resets_exactly(self.operation, seen, self.seen_totals))
-        {
+        if self.seen.is_some_and(|seen| !found.resets_exactly(operation, seen, self.seen_totals)) {
             return Err(RequestError::CounterChanged);
         }
         let mint = Mint {
             dot,
             prev: last.n,
-            hlc: found.hlc_before(self.operation).next_write(wall),
+            hlc: found.hlc_before(operation).next_write(wall),
             total: None,
         };
         let seen = self.seen.unwrap_or(found.context());
-        let mut delta = bind_read(self.operation, &mint, found, seen, self.seen_totals)?;
+        let mut delta = bind_read(operation, &mint, found, seen, self.seen_totals)?;
         if !all.is_empty() {
             // Each write is dated by another node. At a replica that has missed the removal of the
             // session's earlier value, that value must not win by its date.
@@ -123,14 +134,15 @@ impl Numbered<'_> {
         u64::from(self.number) <= found.context().max(self.session) >> FINGERPRINT_BITS
     }
 
-    /// Returns the dots of the session's latest write in `found`. The response to a repetition
-    /// names only these, because its client has not seen the other content.
+    /// Returns the dots of the session's latest write in `found`, and those that it would note
+    /// (`kept.rs`). The response to a repetition names only these, because its client has not seen the other content.
     #[must_use]
     pub fn latest_dots(&self, found: &Object) -> Context {
         let last = found.context().max(self.session);
         let first_of_number = last >> FINGERPRINT_BITS << FINGERPRINT_BITS;
         let first = first_of_number.max(last.saturating_sub(DOTS_MAX - 1));
-        let mut dots = Context::default();
+        let mut dots = found.kept_by(self.operation);
+        dots.join(&found.rebirth());
         dots.insert_range(self.session, first.saturating_sub(1), last);
         dots
     }

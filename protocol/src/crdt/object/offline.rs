@@ -23,7 +23,8 @@ use crate::object::gone::{Gone, Part, Spot};
 use crate::object::join::DotStore;
 use crate::object::projection::{has_only_fields, is_absent, shown_entries};
 use crate::object::{
-    BindError, Conflict, Mint, Object, Operation, Path, Value, bind_with_totals, own_total,
+    BindError, Conflict, MARKER_FIELD, Mint, Object, Operation, Path, Value, bind_with_totals,
+    own_total,
 };
 use crate::time::{Day, Hlc, WallTime};
 
@@ -37,6 +38,8 @@ pub struct OfflineWrite<'a> {
     /// The fields in which it replaces older content; see `Object::changes`. The empty path stands
     /// for all.
     pub changes: &'a [Path],
+    /// Whether it replaces only edits there, so that older values stay as its siblings.
+    pub spares_values: bool,
     /// The session that will bind it.
     pub session: Actor,
 }
@@ -55,7 +58,7 @@ impl OfflineWrite<'_> {
         wall: WallTime,
     ) -> Result<Object, BindError> {
         let changes: Vec<&[String]> = self.changes.iter().map(Vec::as_slice).collect();
-        let body = older_part(&found.body, &changes, horizon, self.date, wall);
+        let body = self.older_part(&found.body, &changes, horizon, wall);
         // A floor in the context would turn the resets into sums, which stand for newer additions,
         // too.
         let older = Object::new(runs(&body, &body.dots().collect(), &found.context), body);
@@ -76,6 +79,47 @@ impl OfflineWrite<'_> {
         removal.declare_gone(&runs(&found.body, &removed, &found.context));
         self.repeat_removals(found, &removed, &mut removal.gone)?;
         Ok(removal)
+    }
+
+    /// Returns the older content on the way to these `paths`, and below them.
+    fn older_part(&self, body: &Body, paths: &[&[String]], horizon: Day, wall: WallTime) -> Body {
+        if paths.is_empty() {
+            return Body::default();
+        }
+        let date = self.date;
+        let Body { register, flag, set, marks, counter, map } = body;
+        let older = |dots: &DotSet| dots.filter(&|_, edited| *edited < date);
+
+        // A cell is older only as a whole, and so are all cells that replicas may have summed.
+        let is_newer = |cell: &Cell| cell.is_live() && cell.date >= date;
+        let has_newer_sum =
+            counter.iter().any(|(actor, cell)| actor.has_ended_by(horizon) && is_newer(cell));
+        let counter = counter
+            .only(|actor, cell| !(is_newer(cell) || has_newer_sum && actor.has_ended_by(horizon)));
+
+        let map = map.parts(&|name, field| {
+            let below = paths.iter().filter(|path| path.first().is_none_or(|first| first == name));
+            let below: Vec<&[String]> =
+                below.map(|path| path.get(1..).unwrap_or_default()).collect();
+            self.older_part(field, &below, horizon, wall)
+        });
+        // Expiry marks have no dates. The one in effect may belong to a newer edit.
+        let newer_mark = body.expiry_mark().filter(|_| body.hlc_max() >= date).map(|(dot, _)| dot);
+        let set = set.parts(&|_, dots| older(dots));
+        let marks = marks.parts(&|_, dots| older(dots));
+        Body {
+            register: register.filter(&|dot, entry| {
+                let is_older = entry.hlc < date && Some(dot) != newer_mark;
+                let is_sibling =
+                    self.spares_values && !entry.is_expiry_mark() && !entry.value.is_expired(wall);
+                (is_older || entry.hlc.is_implausible(wall)) && !is_sibling
+            }),
+            flag: older(flag),
+            set,
+            marks,
+            counter,
+            map,
+        }
     }
 
     /// Adds to `gone` what `found` has lost already at the spots that this write clears, because
@@ -138,7 +182,7 @@ pub fn bind_offline(
     };
     let totals = operation.additions().into_iter().map(total).collect::<Result<Vec<_>, _>>()?;
     let mut delta = bind_with_totals(operation, mint, &Object::default(), &totals)?;
-    delta.merge_into(removal);
+    delta.merge_removal(removal);
     delta.merge_into(&Object::new(Context::default(), current.body.revived_by(&delta.body)));
     Ok(delta)
 }
@@ -155,6 +199,7 @@ impl Object {
         for (path, part) in &parts {
             let here = self.body.at(path).unwrap_or(&absent);
             let is_changed = match part.value() {
+                Some(_) if path == &[MARKER_FIELD] => is_absent(here, Conflict::Lww, wall),
                 Some(value) => !shows(here, value, wall),
                 None if matches!(part, Operation::Delete) => {
                     path.is_empty() || !is_absent(here, Conflict::Lww, wall)
@@ -195,7 +240,7 @@ fn shows(field: &Body, value: &Value, wall: WallTime) -> bool {
     let number = value.integer().map(i128::from);
     let array = value.elements();
     let cutoff = field.cutoff(Conflict::Lww, wall);
-    let sum = field.counter.sum_since(cutoff);
+    let sum = field.sum_since(cutoff, Conflict::Lww);
     let has_others = sum.is_some() && number.is_none()
         || field.elements_since(cutoff).next().is_some() && array.is_none()
         || !field.flag.is_empty()
@@ -204,9 +249,7 @@ fn shows(field: &Body, value: &Value, wall: WallTime) -> bool {
     !has_others
         && match (shown_entries(field, Conflict::Lww, wall).next(), array) {
             (Some(written), Some(array)) => field.edited_array(&written.value) == Some(array),
-            (Some(written), None) if number.is_some() => {
-                field.edited_number(&written.value) == number
-            }
+            (Some(written), None) if number.is_some() => field.edited_number(written) == number,
             (Some(written), None) => written.value.bytes == value.bytes,
             (None, Some(array)) => field.elements_since(cutoff).eq(&array),
             (None, None) => number == Some(sum.unwrap_or(0)),
@@ -236,45 +279,9 @@ fn collect_dropped(
     }
 }
 
-/// Returns the older content on the way to these `paths`, and below them.
-fn older_part(body: &Body, paths: &[&[String]], horizon: Day, date: Hlc, wall: WallTime) -> Body {
-    if paths.is_empty() {
-        return Body::default();
-    }
-    let Body { register, flag, set, marks, counter, map } = body;
-    let older = |dots: &DotSet| dots.filter(&|_, edited| *edited < date);
-
-    // A cell is older only as a whole, and so are all cells that replicas may have summed.
-    let is_newer = |cell: &Cell| cell.is_live() && cell.date >= date;
-    let has_newer_sum =
-        counter.iter().any(|(actor, cell)| actor.has_ended_by(horizon) && is_newer(cell));
-    let counter = counter
-        .only(|actor, cell| !(is_newer(cell) || has_newer_sum && actor.has_ended_by(horizon)));
-
-    let map = map.parts(&|name, field| {
-        let below = paths.iter().filter(|path| path.first().is_none_or(|first| first == name));
-        let below: Vec<&[String]> = below.map(|path| path.get(1..).unwrap_or_default()).collect();
-        older_part(field, &below, horizon, date, wall)
-    });
-    // Expiry marks have no dates. The one in effect may belong to a newer edit.
-    let newer_mark = body.expiry_mark().filter(|_| body.hlc_max() >= date).map(|(dot, _)| dot);
-    let set = set.parts(&|_, dots| older(dots));
-    let marks = marks.parts(&|_, dots| older(dots));
-    Body {
-        register: register.filter(&|dot, entry| {
-            entry.hlc < date && Some(dot) != newer_mark || entry.hlc.is_implausible(wall)
-        }),
-        flag: older(flag),
-        set,
-        marks,
-        counter,
-        map,
-    }
-}
-
 /// Returns the `chosen` ones of the live dots of `body` in few ranges: with the dots between them
 /// that are `known` and not live.
-fn runs(body: &Body, chosen: &Context, known: &Context) -> Context {
+pub(super) fn runs(body: &Body, chosen: &Context, known: &Context) -> Context {
     let mut runs = Context::default();
     let mut last = None::<Dot>;
     for dot in body.dots().collect::<BinaryHeap<_>>().into_sorted_vec() {

@@ -242,7 +242,8 @@ impl Operation {
     }
 
     /// Returns the type that the operation is for; `None` for `Delete`.
-    pub(super) const fn type_tag(&self) -> Option<TypeTag> {
+    #[must_use]
+    pub const fn type_tag(&self) -> Option<TypeTag> {
         Some(match self {
             Self::Put { .. } | Self::Replace { .. } | Self::AddSibling { .. } => TypeTag::Register,
             Self::Enable | Self::Disable => TypeTag::Flag,
@@ -281,6 +282,12 @@ impl Operation {
     #[must_use]
     pub fn writes_base(&self) -> bool {
         self.parts().iter().any(|(path, part)| !path.is_empty() && part.puts_base())
+    }
+
+    /// Returns whether the operation writes a JSON number or array into the field at `path`.
+    #[must_use]
+    pub fn writes_base_at(&self, path: &[String]) -> bool {
+        !path.is_empty() && self.parts().iter().any(|(at, part)| at == path && part.puts_base())
     }
 
     /// Returns whether the operation changes a counter or a set in a map field.
@@ -331,10 +338,10 @@ impl Operation {
         !patch.is_whole() && patch.parts().any(|(_, part)| !part.brings_content())
     }
 
-    /// Returns whether the key must be read before the operation is bound. Otherwise it needs a
-    /// read only if a replica refuses it.
+    /// Returns whether the operation must be bound to the context of a read, because it replaces
+    /// what that shows.
     #[must_use]
-    pub fn needs_read(&self, conflict: Conflict) -> bool {
+    pub fn needs_context(&self, conflict: Conflict) -> bool {
         self.removes_seen(conflict) || self.writes_base() || self.marked_fields().next().is_some()
     }
 

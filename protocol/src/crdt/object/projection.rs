@@ -104,8 +104,7 @@ pub(super) fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallT
     let mut elements =
         if is_plain_set { body.elements_since(cutoff).cloned().collect() } else { Vec::new() };
     let mut sum = body
-        .counter
-        .sum_since(cutoff)
+        .sum_since(cutoff, conflict)
         .filter(|_| !has_base(|value| value.integer().is_some()))
         .map(clamp_to_i64);
 
@@ -120,13 +119,13 @@ pub(super) fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallT
             elements = Vec::new();
         }
     }
-    for Entry { value, .. } in entries {
+    for entry in entries {
         if is_field {
-            let value = body.edited(value);
+            let value = body.edited(entry);
             values.retain(|earlier| *earlier != value);
             values.push(value);
-        } else if !values.contains(value) {
-            values.push(value.clone());
+        } else if !values.contains(&entry.value) {
+            values.push(entry.value.clone());
         }
     }
 
@@ -185,7 +184,7 @@ pub(super) fn has_only_fields(
     }
     let cutoff = if is_field { body.cutoff(conflict, wall) } else { WallTime(0) };
     let counts =
-        body.counter.is_live() && (cutoff.0 == 0 || body.counter.sum_since(cutoff).is_some());
+        body.counter.is_live() && (cutoff.0 == 0 || body.sum_since(cutoff, conflict).is_some());
     !counts && body.elements_since(cutoff).next().is_none()
 }
 

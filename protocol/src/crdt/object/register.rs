@@ -7,6 +7,7 @@ use crate::causality::Dot;
 use crate::object::Object;
 use crate::object::body::Body;
 use crate::object::dot_map::{DotMap, Payload};
+use crate::object::included::Included;
 use crate::object::value::Value;
 use crate::time::{Hlc, WallTime};
 
@@ -15,11 +16,21 @@ use crate::time::{Hlc, WallTime};
 pub(crate) struct Entry {
     pub(crate) hlc: Hlc,
     pub(crate) value: Value,
+    /// For a number in a field, the additions that its writer has seen.
+    pub(crate) included: Included,
+}
+
+impl Entry {
+    /// Creates an entry that includes no additions.
+    pub(crate) fn new(hlc: Hlc, value: Value) -> Self {
+        Self { hlc, value, included: Included::default() }
+    }
 }
 
 impl Payload for Entry {
     fn weight(&self) -> usize {
-        ENTRY_WEIGHT + self.value.bytes.len() + self.value.content_type.name().len()
+        let value_bytes = self.value.bytes.len() + self.value.content_type.name().len();
+        ENTRY_WEIGHT + value_bytes + self.included.weight()
     }
 }
 

@@ -57,11 +57,7 @@ impl Object {
             let has_written_again = unseen.max(actor) > 0 && !self.is_new_to(seen, actor);
             is_purged || is_summed || (has_written_again && seen_totals.is_none())
         };
-        let mut resets = false;
-        for body in self.reset_by(operation) {
-            body.each_cell(&mut |actor, cell| resets |= cell.is_live() && is_unseen(actor));
-        }
-        !resets
+        !self.reset_by(operation).into_iter().any(|body| has_additions_by(body, seen, &is_unseen))
     }
 
     /// Does the same as `as_seen_by`, and also leaves out the cells of the actors that are new to
@@ -141,10 +137,27 @@ impl Object {
     }
 }
 
+/// Returns whether one of these actors has additions at or below a place, apart from those that the
+/// `seen` numbers include.
+fn has_additions_by(body: &Body, seen: &Context, is_actor: &dyn Fn(Actor) -> bool) -> bool {
+    let additions = body.counter.beyond_floors(&body.included_in(|dot, _| seen.covers(dot)));
+    additions.iter().any(|(actor, _)| is_actor(actor))
+        || body.map.counting().any(|field| has_additions_by(field, seen, is_actor))
+}
+
 fn splits_sum(body: &Body, delta: &Body, horizon: Day) -> bool {
     let splits_below =
         |(field, inner)| body.map.get(field).is_some_and(|body| splits_sum(body, inner, horizon));
-    body.counter.is_sum_split_by(&delta.counter, horizon) || delta.map.iter().any(splits_below)
+    // A number can include any part of a sum, unless a reset has taken a part, too.
+    let is_partly_reset = || {
+        body.counter
+            .iter()
+            .any(|(actor, cell)| actor.has_ended_by(horizon) && (cell.pr > 0 || cell.nr > 0))
+    };
+    let included = delta.included_in(|_, _| true);
+    body.counter.is_sum_split_by(&delta.counter, horizon)
+        || body.counter.is_sum_split_by(&included, horizon) && is_partly_reset()
+        || delta.map.iter().any(splits_below)
 }
 
 #[cfg(test)]

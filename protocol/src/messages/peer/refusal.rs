@@ -53,6 +53,10 @@ pub enum Refusal {
     /// The replica does not know the index, or has not built it for this partition.
     #[error("the index is not built")]
     NotIndexed,
+    /// The replica has nothing for the key, and the write would decide its type. Another replica
+    /// may have a first write of another type.
+    #[error("the replica lacks the key")]
+    Absent,
 }
 
 impl Refusal {

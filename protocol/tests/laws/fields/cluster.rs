@@ -21,6 +21,7 @@ use shoal_testkit::fields::{Change, History, Json, Mode, Request, Writer};
 use super::requests::{Dated, Dice};
 use super::twin::{Twin, date_of};
 
+#[derive(Clone)]
 pub(super) struct Cluster {
     pub(super) conflict: Conflict,
     pub(super) now: WallTime,
@@ -36,6 +37,7 @@ pub(super) struct Cluster {
 }
 
 /// What an actor remembers of its accepted writes.
+#[derive(Clone)]
 struct Minter {
     last_dot: u64,
     totals: BTreeMap<Path, Totals>,

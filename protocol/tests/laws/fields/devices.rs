@@ -99,6 +99,7 @@ impl Device {
             operation,
             date: dated.date,
             changes: &changes,
+            spares_values: false,
             session: cluster.session(self.client),
         };
         let overtaken = write.overtaken(&found.object, cluster.horizon, cluster.now)?;
@@ -106,7 +107,7 @@ impl Device {
         let mut delta = cluster.bind(actor, dated, self.copy.as_ref(), Some(&found.model))?;
         delta.follows |= found.past();
         if actor.is_session() {
-            delta.object.merge_into(&overtaken);
+            delta.object.merge_removal(&overtaken);
             delta.object.authored_by(actor, found.object.context(), cluster.horizon)?;
         } else {
             // The device has prepared the write for its session, before it learned that the key is
@@ -117,7 +118,7 @@ impl Device {
                 dated.date.0,
             ));
             let mut preview = bind(operation, &cluster.mint(PREVIEW, operation, dated.date), seen)?;
-            preview.merge_into(&overtaken);
+            preview.merge_removal(&overtaken);
             let removal = Object::decode_delta(&preview.removal(PREVIEW).encode())?;
             removal.check_removal(found.object.context(), cluster.horizon)?;
             delta.object = bind_offline(

@@ -123,23 +123,26 @@ impl Field<'_> {
         let edits = self
             .events
             .iter()
-            .filter(|event| event.value().is_none() && !self.has_expired(event, now));
-        let mut edits = Vec::from_iter(edits.map(|event| &event.change));
+            .filter(|event| event.value().is_none() && !self.has_ended(event, now));
+        let mut edits = Vec::from_iter(edits);
         // A removal has replaced the additions that it had seen, so the others win over it.
-        edits.sort_by_key(|edit| !matches!(edit, Change::Remove(_)));
-        let replay = |value: Json| edits.iter().copied().fold(value, apply);
+        edits.sort_by_key(|edit| !matches!(edit.change, Change::Remove(_)));
+        let replay = |value: Json, included: &BTreeSet<EventId>| {
+            let later = edits.iter().filter(|edit| !included.contains(&edit.id));
+            later.map(|edit| &edit.change).fold(value, apply)
+        };
 
         let alive = self.values.iter().filter(|event| event.expires_at > now);
-        let mut shown = Vec::from_iter(
-            alive.filter_map(|event| Some((Some(event.id), replay(event.value()?.clone())))),
-        );
+        let mut shown = Vec::from_iter(alive.filter_map(|event| {
+            Some((Some(event.id), replay(event.value()?.clone(), &event.includes)))
+        }));
         if !shown.iter().any(|(_, value)| is_number(value))
-            && edits.iter().any(|edit| matches!(edit, Change::Add(_)))
+            && edits.iter().any(|edit| edit.is_addition())
         {
-            shown.push((None, replay(Json::Number(0))));
+            shown.push((None, replay(Json::Number(0), &BTreeSet::new())));
         }
         if !shown.iter().any(|(_, value)| is_array(value))
-            && let Json::Array(mut elements) = replay(Json::Array(Vec::new()))
+            && let Json::Array(mut elements) = replay(Json::Array(Vec::new()), &BTreeSet::new())
             && !elements.is_empty()
         {
             elements.sort();

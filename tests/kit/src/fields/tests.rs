@@ -15,7 +15,9 @@ fn numbers_show_what_the_table_says() {
     check("put 10, add -3, offline write 50, add -1", ["46"; 3]);
     check("put 10, add -3, offline put 10", ["7"; 3]);
     check("put 10, offline add -3, put 10", ["7"; 3]);
-    check("put 10, add -3, put 7, offline put 10", ["10", "10", "10 7"]);
+    check("put 10, add -3, put 7, offline put 10", ["7"; 3]);
+    check("put 10, add -3, put 7, racing put 10", ["7"; 3]);
+    check("put 10, add -3, write 50, racing write 20", ["17", "17", "17 50"]);
     check("put 10, offline write x, write y", ["y", "y", "y x"]);
     check("put, add 1, racing write 10", ["11"; 3]);
     check("put, write 0, add 1, offline write 0, offline add 2", ["3"; 3]);
@@ -30,6 +32,8 @@ fn arrays_show_what_the_table_says() {
     check("put [a,b], append a, racing remove a", ["[b,a]"; 3]);
     check("put [a,b], append z, racing write [x]", ["[x,z]"; 3]);
     check("put [a,b], remove a, racing write [x,a]", ["[x]"; 3]);
+    check("put [a,b], append z, put [a,b,z], racing put [a,b]", ["[a,b,z]"; 3]);
+    check("put [a,b], remove a, put [b], racing put [a,b]", ["[b]"; 3]);
 }
 
 #[test]

@@ -34,13 +34,31 @@ impl Writer<'_> {
             parts.push((vec![MARKER.to_owned()], Change::Write(Json::Null)));
         }
 
+        // A number includes the additions that it has seen, and an array keeps the edits that agree
+        // with it. All else that was seen is replaced.
+        let mut included = BTreeMap::<Path, BTreeSet<EventId>>::new();
         for seen in self.seen.into_iter().chain(&self.overtaken(request)) {
             for event in seen.known.values() {
-                if is_whole
-                    || parts
-                        .iter()
-                        .any(|(path, change)| seen.replaces(path, change, event, self.date))
-                {
+                let replaces =
+                    |(path, change): &(Path, Change)| seen.replaces(path, change, event, self.date);
+                if !is_whole && !parts.iter().any(replaces) {
+                    continue;
+                }
+                let is_live = !seen.replaced.contains(&event.id);
+                let written =
+                    parts.iter().find(|(path, _)| *path == event.path).map(|part| &part.1);
+                let mut additions = BTreeSet::from_iter(event.is_addition().then_some(event.id));
+                additions.extend(event.includes.iter().filter(|_| is_live));
+                if matches!(written, Some(Change::Write(Json::Number(_)))) {
+                    included.entry(event.path.clone()).or_default().extend(additions);
+                    if event.is_addition() {
+                        continue;
+                    }
+                } else {
+                    delta.replaced.extend(additions);
+                }
+
+                if !(is_live && written.is_some_and(|written| self.keeps(written, event))) {
                     delta.replaced.insert(event.id);
                     if is_whole || event.is_addition() {
                         delta.known.insert(event.id, event.clone());
@@ -57,7 +75,9 @@ impl Writer<'_> {
             parts.into_iter().enumerate().filter(|(_, (_, change))| *change != Change::Unset)
         {
             let id = EventId { date: self.date, actor: self.actor, part };
-            let event = Event { id, path, change, expires_at: self.expires_at.unwrap_or(u64::MAX) };
+            let includes = included.remove(&path).unwrap_or_default();
+            let expires_at = self.expires_at.unwrap_or(u64::MAX);
+            let event = Event { id, path, change, expires_at, includes };
             let total = earlier.known.iter().filter(|(_, other)| is_same_total(&event, other));
             delta.known.extend(total.map(|(id, other)| (*id, other.clone())));
             delta.known.insert(id, Arc::new(event));
@@ -77,13 +97,26 @@ impl Writer<'_> {
             };
             if let Some(field) = self.seen.map(|seen| seen.field(&path)) {
                 let ends =
-                    |event: &&&Event| event.is_expiry_mark() || field.has_expired(event, self.date);
+                    |event: &&&Event| event.is_expiry_mark() || field.has_ended(event, self.date);
                 delta.replaced.extend(field.events.iter().filter(ends).map(|event| event.id));
             }
             let id = EventId { date: self.date, actor: self.actor, part };
-            delta.known.insert(id, Arc::new(Event { id, path, change: Change::Unset, expires_at }));
+            let mark =
+                Event { id, path, change: Change::Unset, expires_at, includes: BTreeSet::new() };
+            delta.known.insert(id, Arc::new(mark));
         }
         delta
+    }
+
+    /// Checks that `written` is an array which `edit` does not change, and does not outlast.
+    fn keeps(&self, written: &Change, edit: &Event) -> bool {
+        let Change::Write(Json::Array(array)) = written else { return false };
+        let agrees = match &edit.change {
+            Change::Append(element) => array.contains(element),
+            Change::Remove(element) => !array.contains(element),
+            Change::Write(_) | Change::Unset | Change::Add(_) => false,
+        };
+        agrees && self.expires_at.is_none_or(|end| edit.id.date < end)
     }
 
     /// Returns what an offline write treats as seen, because it is older (rule 3).

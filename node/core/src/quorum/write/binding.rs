@@ -32,6 +32,7 @@ use shoal_protocol::time::{Hlc, WallTime};
 
 use super::Write;
 use super::payload::{Payload, WriteVersion};
+use super::target::{check_write, inherit_lifetime};
 use crate::quorum::{ClusterView, OpContext, Scope, Step, validate};
 use crate::rules::Rule;
 
@@ -97,8 +98,10 @@ impl Write {
         let seen_totals = validate::seen_totals(operate.context.as_ref())?.map(Box::new);
 
         // Under last-write-wins, a put is dated now and replaces all values, seen or not.
-        let observed = observed
-            .filter(|_| !info.spec.conflict().is_lww() || !operate.operation.is_blind_put());
+        let conflict = info.spec.conflict();
+        let is_put = conflict.is_lww() && operate.operation.is_blind_put();
+        // The context of a put into a field still says which document it is for.
+        let observed = observed.filter(|_| !is_put || operate.operation.needs_document(conflict));
         let payload = Payload::Unbound {
             operation: Box::new(operate.operation),
             is_blind: observed.is_none(),
@@ -126,10 +129,11 @@ impl Write {
             Payload::Unbound { offline: Some(_), .. } | Payload::Sent => false,
             Payload::Unbound { operation, observed, .. } => {
                 let conflict = self.conflict(cluster);
-                // Without a context, only a read tells what a removal must remove, or whether the
-                // document of a patch exists.
-                let needs_content = observed.is_none()
-                    && (operation.needs_read(conflict) || operation.needs_document(conflict));
+                // Without a context, only a read tells what a removal must remove. Even with one,
+                // only a read tells which document the key holds now, and when that ends.
+                let needs_content = observed.is_none() && operation.needs_context(conflict)
+                    || operation.changes_fields()
+                    || operation.is_whole_write() && conflict == Conflict::DeleteWins;
                 // While clocks differ, a stored value can have a later date than this node's time.
                 // The new value must exceed that date, or it would lose.
                 let needs_date = cluster.clocks_differ
@@ -172,9 +176,9 @@ impl Write {
                 .map_or(Ok(()), |hlc| Err(RequestError::Superseded { hlc }));
         };
 
-        let mut needs_context = observed.is_none() && operation.needs_read(conflict);
+        let mut needs_context = observed.is_none() && operation.needs_context(conflict);
         let is_patch = matches!(**operation, Operation::Patch(_));
-        let needs_read = needs_context || is_patch && operation.needs_document(conflict);
+        let needs_read = needs_context || operation.changes_fields();
         let got = match read {
             Ok(ClientResponse::Got(got)) => got,
             // The client had no memory left for the object. The delta of a removal repeats the
@@ -192,7 +196,15 @@ impl Write {
         if (operation.brings_content() || is_patch)
             && let Ok(found) = Object::decode_shared(&got.object)
         {
-            found.check_target(operation, conflict, wall)?;
+            // A client that has read more, such as a sloppy write, knows the key better.
+            let is_current = observed
+                .as_ref()
+                .is_none_or(|seen| found.context().covers_all_after(seen, got.horizon));
+            if is_current {
+                check_write(&found, operation, conflict, observed.as_ref(), wall)?;
+                needs_context |= found.is_created_anew_by(operation, conflict, wall);
+            }
+            inherit_lifetime(&found, operation, conflict, wall);
             *dated_after = found.hlc_before(operation);
             // Use the context only if the operation depends on the content that was found. At a
             // busy key, each replica can lack a part of what was read, and might refuse the write

@@ -140,7 +140,13 @@ impl Write {
                 version: None,
                 returns_delta: false,
             },
-            quorum: WriteQuorum { w: wanted.w, mode, scope, is_weak },
+            quorum: WriteQuorum {
+                w: wanted.w,
+                keyspace_w: info.spec.class.w,
+                mode,
+                scope,
+                is_weak,
+            },
             stage: WriteStage::Running,
             validators,
             replicas: WriteReplicas {

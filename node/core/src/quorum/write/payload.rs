@@ -92,7 +92,7 @@ impl WriteContent {
 
 impl WriteVersion {
     pub(super) fn of(delta: &Object) -> Self {
-        Self { context: delta.context().clone(), hlc: delta.hlc_max() }
+        Self { context: delta.written_context(), hlc: delta.hlc_max() }
     }
 }
 
@@ -111,7 +111,13 @@ impl Payload {
     }
 
     /// Returns the request for a replica; `None` if every replica was sent the write.
-    pub(crate) fn request(&self, place: &Place, role: WriteRole) -> Option<ReplicaRequest> {
+    /// `ReplicaRequest::Validate` explains `may_create`.
+    pub(crate) fn request(
+        &self,
+        place: &Place,
+        role: WriteRole,
+        may_create: bool,
+    ) -> Option<ReplicaRequest> {
         let place = place.clone();
         match self {
             Self::Bound { delta, optional_session, must_win, has_read } => {
@@ -123,6 +129,7 @@ impl Payload {
                         optional_session: *optional_session,
                         must_win: *must_win == Some(true),
                         has_read: *has_read,
+                        may_create: may_create || *has_read,
                     },
                     WriteRole::Apply(cause) => ReplicaRequest::Apply { place, delta, cause },
                     WriteRole::StoreHint { target } => {
@@ -156,6 +163,7 @@ impl Payload {
                         is_blind,
                         offline,
                         seen_totals,
+                        may_create,
                     },
                     // Only the coordinator's own replica gets an unbound operation in another role.
                     // It binds, checks and applies it in one step.
@@ -169,6 +177,7 @@ impl Payload {
                             is_blind,
                             offline,
                             seen_totals,
+                            may_create,
                         }
                     }
                 })

@@ -4,6 +4,10 @@
 //! wrong type, for example. Another replica would say the same, so the error goes to the client.
 //! All other refusals are about the replica, such as a failed disk, and the next primary is asked.
 //!
+//! One replica is not enough to tell that a key has no type yet, because it may have missed the
+//! first write. So it refuses a counter, a set or a flag as `Absent`, and further replicas are asked
+//! until one has the key, or a read quorum has been asked.
+//!
 //! Invariant: a refusal reaches the client only if no replica can have accepted the write.
 //! Source: docs/design/requests.md#writes.
 
@@ -59,6 +63,9 @@ impl Write {
             cx.wake_at(cx.cluster.now.instant + VIEW_RETRY);
             return Step::Pending;
         }
+        if refusal == Refusal::Absent {
+            return self.on_absent(cx, from);
+        }
         self.note_reason(cx, from, &refusal);
 
         // The write no longer waits for this slow replica: another one was asked in its place.
@@ -72,6 +79,38 @@ impl Write {
         // The validation is over. A refusal now only means one ack less.
         self.stop_counting_on(from);
         self.decide(cx)
+    }
+
+    /// Returns whether the next replica may give the write's type to a key that it lacks. Together
+    /// with those that have refused, it must overlap every write quorum.
+    pub(super) fn may_create(&self) -> bool {
+        let asked_count = usize::from(self.validators.absent_count()) + 1;
+        self.is_relaxed
+            || asked_count + usize::from(self.quorum.keyspace_w) > self.replicas.primaries.len()
+    }
+
+    /// Handles a replica that has nothing for the key, and so cannot tell its type by itself.
+    fn on_absent(&mut self, cx: &mut OpContext<'_>, from: NodeId) -> Step {
+        let was_slow = self.validators.remove_slow(from);
+        match self.validators.current() {
+            Some(current) if current == from => {
+                self.validators.note_absent(from);
+                self.send_to_next_validator(cx)
+            }
+            Some(_) if was_slow => {
+                self.validators.note_absent(from);
+                Step::Pending
+            }
+            // Another replica has validated the write meanwhile, and this one has not got it yet.
+            None if self.relays.may_send => {
+                self.send(cx, from);
+                self.decide(cx)
+            }
+            Some(_) | None => {
+                self.stop_counting_on(from);
+                self.decide(cx)
+            }
+        }
     }
 
     /// Remembers what a refusal means for the error of this write, and for later writes.
@@ -135,6 +174,7 @@ impl Write {
             | Refusal::Unsupported
             | Refusal::Taken
             | Refusal::NotIndexed
+            | Refusal::Absent
             | Refusal::OtherEpoch => self.send_to_next_validator(cx),
         }
     }

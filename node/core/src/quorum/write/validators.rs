@@ -31,6 +31,8 @@ pub(crate) struct Validators {
     candidates: Vec<NodeId>,
     /// Replicas that were too slow, and may still validate the write.
     slow: SortedSet<NodeId>,
+    /// How many replicas have refused because they lack the key.
+    absent_count: u8,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +52,7 @@ impl Validators {
         // A replica that is catching up is asked last: it may lack the object that the write is
         // checked against.
         cluster.sort_by_preference(&mut candidates);
-        Self { state: ValidationState::Idle, candidates, slow: SortedSet::new() }
+        Self { state: ValidationState::Idle, candidates, slow: SortedSet::new(), absent_count: 0 }
     }
 
     /// Lets only replicas with full disks validate, if they are most of the `primaries_count`.
@@ -108,6 +110,16 @@ impl Validators {
     /// Stops waiting for the current replica, because the write has its result.
     pub(crate) const fn stop_waiting(&mut self) {
         self.state = ValidationState::Idle;
+    }
+
+    /// Notes that `node` lacks the key. It is asked again if no other replica can validate.
+    pub(crate) fn note_absent(&mut self, node: NodeId) {
+        self.absent_count = self.absent_count.saturating_add(1);
+        self.candidates.push(node);
+    }
+
+    pub(crate) const fn absent_count(&self) -> u8 {
+        self.absent_count
     }
 
     /// Makes sure that no further replica is asked.

@@ -17,6 +17,7 @@ fn a_session_falls_back_for_the_gaps_of_others_but_not_for_its_own() {
                 optional_session,
                 must_win: false,
                 has_read: false,
+                may_create: true,
             },
         );
         bench.complete(&Object::of_context(

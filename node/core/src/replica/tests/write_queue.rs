@@ -42,6 +42,7 @@ fn new(place: Place, bytes: usize) -> ReplicaRequest {
         optional_session: None,
         must_win: false,
         has_read: false,
+        may_create: true,
     }
 }
 

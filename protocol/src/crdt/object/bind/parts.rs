@@ -2,16 +2,18 @@
 //!
 //! Invariant: the dot of a part depends only on its position in the patch. Two nodes that bind one
 //! numbered patch to different reads therefore put no dot in two places. `kept_atomic` is the one
-//! exception.
+//! exception. Expiry marks can depend on the read, so they take the dots before all other parts.
 
 use std::sync::Arc;
 
 use super::{BindError, Binding};
-use crate::causality::Context;
+use crate::causality::{Context, Dot};
 use crate::object::body::Body;
+use crate::object::dot_map::DotMap;
 use crate::object::gone::Part;
 use crate::object::keyed::Keyed;
-use crate::object::{Conflict, Object, Operation, Patch, Path, TypeTag, Value};
+use crate::object::register::Entry;
+use crate::object::{Conflict, Object, Operation, Patch, PatchError, Path, TypeTag, Value};
 use crate::sorted::SortedMap;
 use crate::time::{Hlc, WallTime};
 
@@ -19,6 +21,9 @@ impl Binding<'_> {
     pub(super) fn patch(&mut self, patch: &Patch) -> Result<Body, BindError> {
         patch.check()?;
         self.is_patch = true;
+        self.mark_number = self.mint.dot.n;
+        self.mint.dot.n +=
+            patch.parts.iter().filter(|(_, part)| part.is_expiry_mark()).count() as u64;
         if !patch.is_whole() {
             return self.fields(&patch.parts, &self.observed.body);
         }
@@ -27,6 +32,7 @@ impl Binding<'_> {
         self.remove_all();
         let nothing = Context::default();
         let mut blind = Binding {
+            mark_number: self.mark_number,
             whole: self.whole,
             is_replacing: true,
             ..Binding::new(self.mint, self.totals, self.observed, &nothing)
@@ -47,14 +53,8 @@ impl Binding<'_> {
             if replaces(TypeTag::Counter) {
                 return Body { counter: here.counter.floors(), ..Body::default() };
             }
-        } else if matches!(operation, Operation::AddSibling { .. })
-            && (here.has_element_edits() || here.counter.is_live())
-            && let cutoff @ WallTime(1..) = here.cutoff(Conflict::Siblings, self.mint.hlc.wall())
-        {
-            // Edits that have expired would apply to the new value.
-            let (dots, counter) = here.edits_before(cutoff);
-            self.replace(Part::Type(TypeTag::Set), &dots.collect());
-            return Body { counter, ..Body::default() };
+        } else if let Operation::AddSibling { value } = operation {
+            return self.edits_before_sibling(value, here);
         } else if matches!(operation, Operation::SetClear | Operation::CounterReset)
             && let Some((value, tag)) = self.latest_seen(here).zip(operation.type_tag())
         {
@@ -62,6 +62,22 @@ impl Binding<'_> {
             self.remove_bases(tag, is_latest, here);
         }
         Body::default()
+    }
+
+    /// Removes the edits that must not apply to a new sibling, and returns the floors for that.
+    fn edits_before_sibling(&mut self, value: &Value, here: &Body) -> Body {
+        // A number begins where the numbers beside it do.
+        let is_number = value.integer().is_some();
+        let mut counter = here.included_in(|dot, _| is_number && self.seen.covers(dot));
+
+        if (here.has_element_edits() || here.counter.is_live())
+            && let cutoff @ WallTime(1..) = here.cutoff(Conflict::Siblings, self.mint.hlc.wall())
+        {
+            let (dots, expired) = here.edits_before(cutoff);
+            self.replace(Part::Type(TypeTag::Set), &dots.collect());
+            counter = counter.joined(&expired);
+        }
+        Body { counter, ..Body::default() }
     }
 
     /// Removes what has expired in the fields that get an expiry mark. An old value would hide the
@@ -103,11 +119,12 @@ impl Binding<'_> {
             }
         }
         self.replace(Part::Type(TypeTag::Register), &earlier);
-        let date = std::mem::take(&mut self.mint.hlc);
-        let register = self.write(mark);
-        self.mint.dot.n = self.mint.dot.n.saturating_add(1);
+        let dot = Dot { n: self.mark_number, ..self.mint.dot };
+        let register = DotMap::one(dot, Entry::new(Hlc(0), mark.clone()));
+        self.mark_number += 1;
 
         // An edit that is dated after its own expiry would stay for ever.
+        let date = self.mint.hlc;
         let passed = mark.expired_at(date.wall());
         self.mint.hlc = passed.map_or(date, |end| Hlc(0).next(WallTime(end.0.saturating_sub(1))));
         let body = self.field(edits, here)?;
@@ -179,8 +196,9 @@ impl Binding<'_> {
     /// Binds the parts whose path is the current place: one, or several on a set, of which
     /// `SetClear` is the first.
     fn field(&mut self, parts: &[(Path, Operation)], here: &Body) -> Result<Body, BindError> {
-        let (_, first) = &parts[0];
-        if let Some(mark) = first.value().filter(|_| first.is_expiry_mark() && parts.len() > 1) {
+        // Only a forged patch has an expiry mark without additions.
+        let (_, first) = parts.first().ok_or(PatchError::InvalidPart)?;
+        if let Some(mark) = first.value().filter(|_| first.is_expiry_mark()) {
             return self.expiring_field(mark, &parts[1..], here);
         }
         let clears = matches!(first, Operation::SetClear | Operation::CounterReset);

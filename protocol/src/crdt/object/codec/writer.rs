@@ -54,8 +54,8 @@ pub(super) fn write_body(out: &mut Vec<u8>, body: &Body, actors: &ActorTable) {
 
 fn write_register(out: &mut Vec<u8>, register: &DotMap<Entry>, actors: &ActorTable) {
     write_array(out, register.len());
-    for (dot, Entry { hlc, value }) in register.iter() {
-        write_array(out, 6);
+    for (dot, Entry { hlc, value, included }) in register.iter() {
+        write_array(out, 6 + usize::from(included.floors().is_some()));
         write_dot(out, dot, actors);
         write_uint(out, hlc.0);
         match &value.content_type {
@@ -69,6 +69,9 @@ fn write_register(out: &mut Vec<u8>, register: &DotMap<Entry>, actors: &ActorTab
             None => write_nil(out),
         }
         write_bin(out, &value.bytes);
+        if let Some(floors) = included.floors() {
+            write_counter(out, floors, actors);
+        }
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Spans(Vec<Span>);
 
 impl Counter {
     /// Returns the last day that a sum covers.
-    pub(super) fn summed_through(&self) -> Option<Day> {
+    pub(crate) fn summed_through(&self) -> Option<Day> {
         let (actor, _) = self.cells.last_up_to(&Actor::sum(Day(u16::MAX), Day(u16::MAX)))?;
         actor.summed_days().map(|(_, through)| through)
     }
@@ -89,6 +89,52 @@ impl Counter {
             sum.cell.is_live() && !is_repeated && ![(0, 0), (p, n)].contains(&(pr, nr))
         };
         self.purged(horizon).sums().0.iter().any(is_split)
+    }
+
+    /// Returns the additions beyond `floors`, the totals that a number includes. If either side has
+    /// summed some days, all cells of these days are compared as that sum.
+    pub(crate) fn beyond_floors(&self, floors: &Self) -> Self {
+        let all_sums = Spans::of(self.iter().chain(floors.iter()), is_sum);
+        let group_of = |actor: Actor| {
+            let day = actor.last_day();
+            let widest = all_sums.0.iter().rfind(|sum| (sum.since..=sum.through).contains(&day));
+            widest.map_or(actor, |sum| Actor::sum(sum.since, sum.through))
+        };
+        let grouped = |counter: &Self| {
+            let mut groups = SortedMap::<Actor, Cell>::new();
+            for (actor, cell) in counter.iter() {
+                let group = groups.or_default(&group_of(actor));
+                *group = if group.is_zero() { *cell } else { group.plus(cell) };
+            }
+            groups
+        };
+
+        let mut groups = grouped(self);
+        for (actor, floor) in grouped(floors).into_iter() {
+            groups.or_default(&actor).join(&floor);
+        }
+        Self::from_cells(groups.into_iter().filter(|(_, cell)| cell.is_live()))
+    }
+
+    /// Returns the `floors` that leave the same additions once this counter is purged at `day`.
+    pub(crate) fn purged_floors(&self, floors: &Self, day: Day) -> Self {
+        // The floors come from a replica that has purged more. They fit the next purge.
+        if floors.summed_through().is_some_and(|through| through > day) {
+            return floors.clone();
+        }
+        let beyond = self.beyond_floors(floors).ended_by(day);
+        let ended = floors.ended_by(day);
+
+        let mut sums = self.purged(day).ended_by(day).0;
+        sums.retain(|sum| !ended.ending_in(sum).is_empty());
+        for sum in &mut sums {
+            let parts = beyond.ending_in(sum).iter();
+            let left = parts.fold(Cell::default(), |all, part| all.plus(&part.cell));
+            let pr = sum.cell.p.saturating_sub(left.p - left.pr);
+            let nr = sum.cell.n.saturating_sub(left.n - left.nr);
+            sum.cell = Cell { pr, nr, ..Cell::default() };
+        }
+        floors.with_sums(sums, day)
     }
 
     /// Returns whether a merge of `other` changes a sum, or brings cells that a sum may contain.

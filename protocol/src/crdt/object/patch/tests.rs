@@ -253,7 +253,7 @@ fn a_number_or_an_array_is_written_only_over_a_read_of_the_additions_to_its_fiel
         let sibling = update(field, Operation::AddSibling { value: Value::json(json) });
         for write in [patch(&[(field, put(json))]), update(field, put(json)), sibling] {
             assert_eq!(
-                [write.needs_read(Conflict::Lww), write.depends_on(&found, Conflict::Lww)],
+                [write.needs_context(Conflict::Lww), write.depends_on(&found, Conflict::Lww)],
                 expected
             );
         }
@@ -475,6 +475,7 @@ fn an_offline_write_also_replaces_what_only_a_lagging_replica_has_in_its_fields(
             operation: &operation,
             date,
             changes: &[Path::new()],
+            spares_values: false,
             session: writer(3),
         };
         let removal = write.overtaken(&found, Day::NONE, NOW).unwrap();

@@ -102,7 +102,7 @@ impl Validation<'_> {
             }
             TypeTag::Counter => {
                 current.counter.live_count_after(&delta.counter) > 0
-                    && (cutoff.0 == 0 || current.counter.sum_since(cutoff).is_some())
+                    && (cutoff.0 == 0 || current.sum_since(cutoff, Conflict::Siblings).is_some())
             }
             TypeTag::Map => {
                 let is_left = current.live_cells_below_after(delta) > 0

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Context;
@@ -142,6 +143,25 @@ impl Document {
         let latest = client_clock(*window.time.end(), SKEW_MS_MAX).wall;
         let expiries = self.writes.iter().filter_map(|write| write.expires_at);
         expiries.filter(move |at| (earliest..=latest).contains(at)).chain([earliest])
+    }
+
+    /// Returns the expiries that a node may give to a patch that is sent `now`. There are several if
+    /// its document may end meanwhile, or pruning decides which marker is left.
+    pub(super) fn inherited_ends(&self, now: Instant) -> Vec<Option<WallTime>> {
+        if self.spec.conflict() == Conflict::DeleteWins {
+            return Vec::new();
+        }
+        let window = Window { time: now..=now + PATCH_TIME_MAX };
+        let mut ends = BTreeSet::new();
+        for wall in self.walls(&window) {
+            for marker in self.shown(self.settled_by(now), MARKER, wall) {
+                let puts = self.each(marker.values().sum());
+                let last =
+                    puts.map(|(_, put)| put.expires_at).max_by_key(|end| (end.is_none(), *end));
+                ends.insert(last.flatten());
+            }
+        }
+        Vec::from_iter(ends)
     }
 
     /// Returns what a reader of exactly these writes can see.
@@ -304,5 +324,8 @@ pub(super) fn content(field: &str, view: &View) -> Content {
 pub(super) const MARKER: &str = "marker";
 /// Greatest error of a node's clock. For twice as long, a value may or may not have expired.
 pub(super) const SKEW_MS_MAX: i64 = 500;
+/// The time within which a node binds most patches. One that takes longer can only be mistaken if
+/// its document ends in between, and documents live for longer than this.
+const PATCH_TIME_MAX: Duration = Duration::from_secs(1);
 /// Most writes whose subsets are tried.
 const OPEN_WRITES_MAX: u32 = 7;

@@ -96,8 +96,21 @@ impl Application<'_> {
             return;
         }
         let seen = document.settled_by(world.now);
-        let Some(edit) = document.draw(&mut world.dice, world.now, seen == 0) else { return };
+        let Some(mut edit) = document.draw(&mut world.dice, world.now, seen == 0) else { return };
+
+        // The node lets the fields of a patch end with their document. The ledger knows no expiry
+        // of edits, so such a patch has only values.
+        let ends = if edit.clears { Vec::new() } else { document.inherited_ends(world.now) };
+        if ends.iter().any(Option::is_some) {
+            edit.parts
+                .retain(|(_, part)| !matches!(part, FieldEdit::Add(_) | FieldEdit::Insert(_)));
+        }
         let operation = edit.operation();
+        match ends[..] {
+            [] => {}
+            [end] => edit.expires_at = edit.expires_at.or(end),
+            [..] => return,
+        }
         if matches!(operation, Operation::Patch(_)) && seen == document.select(|_| true) {
             let unsettled =
                 Unsettled { document: index, write: document.writes.len(), bound: None };

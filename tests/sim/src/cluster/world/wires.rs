@@ -428,6 +428,7 @@ impl World {
             | Mutant::WriteUnderAnyView
             | Mutant::LinksToBoth
             | Mutant::NothingOvertaken
+            | Mutant::PutsConsumeEdits
             | Mutant::OutboxNotStored
             | Mutant::DeletesNotWatched
             | Mutant::Breaks(_) => None,
