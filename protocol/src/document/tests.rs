@@ -1,6 +1,7 @@
 //! The examples of RFC 7396, and documents with every type.
 
 mod atomic;
+mod editors;
 mod lifetimes;
 mod numbered;
 

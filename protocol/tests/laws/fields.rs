@@ -7,6 +7,7 @@
 
 mod cluster;
 mod devices;
+mod editors;
 mod requests;
 mod twin;
 
