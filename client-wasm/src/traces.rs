@@ -64,7 +64,7 @@ pub fn sample(seed: u64, conflict: Conflict) -> (Object, String) {
         Operation::MapUpdate { field, operation: Box::new(inner) }
     });
     if seed % 13 < 5 {
-        put_beside_sum(&mut object, seed % 2 == 0);
+        put_beside_sum(&mut object, seed.is_multiple_of(2));
     }
     if seed % 11 < 4 {
         object.expire(conflict, SAMPLE_TIME);

@@ -53,11 +53,11 @@ fn a_document_that_is_created_again_takes_no_patch_of_the_deleted_one() {
         tick([&mut phone, &mut office]);
         deliver(&mut office, &mut server, Operation::Delete);
         if is_row_purged {
-            server.remove_row(&note(), Day(1_020));
+            server.remove_row(&note(), Day(1_030));
             let info = office.replica.keyspaces().next().unwrap().clone();
             office = Browser::holding(office.now, &info, &collection("notes"));
             for browser in [&mut phone, &mut office] {
-                browser.now.wall.0 += 30 * DAY_MS;
+                browser.now.wall.0 += 40 * DAY_MS;
             }
         }
 

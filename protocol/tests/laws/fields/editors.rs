@@ -59,7 +59,7 @@ struct Scene {
 
 fn search_all(mode: Mode) {
     let mut cluster = Cluster::new(mode);
-    cluster.create().unwrap();
+    cluster.create().expect("the first put succeeds");
     let copies = std::array::from_fn(|_| cluster.replicas[0].clone());
     let expected = Some((10, ["a".to_owned(), "b".to_owned()].into()));
     let scene = Scene { cluster, copies, expected, edits_count: 0 };

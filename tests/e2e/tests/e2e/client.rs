@@ -416,3 +416,51 @@ async fn a_watch_continues_after_any_of_its_events_with_the_next_one() {
         assert_eq!(missing, BTreeSet::new());
     }
 }
+
+#[tokio::test]
+async fn a_patch_of_an_earlier_read_does_not_reach_the_next_document_of_its_key() {
+    let (_cluster, client) = start().await;
+    let docs = spec(KeyspaceLayout::Key, Conflict::DeleteWins);
+    client.create_keyspace("docs", docs).await.unwrap();
+    let room = client.keyspace("docs").await.unwrap().document("12").unwrap();
+    room.put(&json!({ "guest": "Ada" })).await.unwrap();
+    let ada = room.key().read().await.unwrap();
+    let paid = || Patch::new().put("paid", true).into_operation().unwrap();
+
+    room.delete().await.unwrap();
+    for is_created_again in [false, true] {
+        if is_created_again {
+            room.put(&json!({ "guest": "Ben" })).await.unwrap();
+        }
+        assert_eq!(code(ada.operate(paid()).await), "not_found");
+        let mut batch = client.batch();
+        batch.operate_on(room.key(), &ada, paid());
+        assert_eq!(code(batch.send().await.unwrap().remove(0)), "not_found");
+    }
+
+    room.key().read().await.unwrap().operate(paid()).await.unwrap();
+    assert_eq!(room.get::<Value>().await.unwrap(), Some(json!({ "guest": "Ben", "paid": true })));
+}
+
+#[tokio::test]
+async fn patched_fields_get_the_lifetime_of_their_document() {
+    let (_cluster, client) = start().await;
+    let session = client.keyspace("cache").await.unwrap().document("session").unwrap();
+    session.expires_in(Duration::from_secs(3_600)).put(&json!({ "user": "ada" })).await.unwrap();
+
+    session.patch(Patch::new().put("email", "a").add("visits", 1)).await.unwrap();
+    session.key().map().counter("clicks").add(1).await.unwrap();
+    let mut batch = client.batch();
+    batch.patch(&session, Patch::new().put("theme", "dark")).unwrap();
+    batch.send().await.unwrap().remove(0).unwrap();
+
+    let read = session.key().read().await.unwrap();
+    let lifetime = read.lifetime().unwrap();
+    assert!(lifetime.expires_at.is_some() && lifetime.fields.is_empty(), "{lifetime:?}");
+    let View::Map(fields) = read.view() else { panic!("{read:?}") };
+    assert!(
+        fields.values().flatten().all(|view| matches!(view, View::Register { .. })),
+        "{read:?}"
+    );
+    assert_eq!(fields.len(), 5);
+}

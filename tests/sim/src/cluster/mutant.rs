@@ -43,6 +43,8 @@ pub enum Mutant {
     LinksToBoth,
     /// An offline write replaces only what its device has seen.
     NothingOvertaken,
+    /// A written number resets the additions that it includes.
+    PutsConsumeEdits,
     /// A browser loses its outbox when it reloads.
     OutboxNotStored,
     /// The watch of a browser reports no deleted keys.
@@ -70,7 +72,7 @@ impl Mutant {
             .chain(rules.chain(Rule::REGIONS).chain(Rule::LOADS).map(Self::Breaks))
     }
 
-    const OUTSIDE: [Self; 19] = [
+    const OUTSIDE: [Self; 20] = [
         Self::AckBeforeSync,
         Self::QuorumOfOne,
         Self::SkipCovered,
@@ -88,6 +90,7 @@ impl Mutant {
         Self::WriteUnderAnyView,
         Self::LinksToBoth,
         Self::NothingOvertaken,
+        Self::PutsConsumeEdits,
         Self::OutboxNotStored,
         Self::DeletesNotWatched,
     ];

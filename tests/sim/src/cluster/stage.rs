@@ -259,6 +259,18 @@ impl Stage {
         self.0.put_blind(node, place, number, skew_ms)
     }
 
+    /// Writes through a node in a new session, as the Rust client does.
+    ///
+    /// # Errors
+    /// The node's response.
+    pub fn write_in_session(
+        &mut self,
+        node: usize,
+        intent: &Intent<'_>,
+    ) -> Result<(), RequestError> {
+        self.0.write_as_visitor(node, intent, 0).map(drop)
+    }
+
     /// Reads a key through a node.
     ///
     /// # Errors

@@ -37,3 +37,8 @@ fn a_row_out_of_order_is_seen() {
 fn an_offline_write_that_leaves_older_content_is_seen() {
     is_seen(Mutant::NothingOvertaken, "but the model shows");
 }
+
+#[test]
+fn a_number_that_resets_the_additions_of_a_concurrent_one_is_seen() {
+    is_seen(Mutant::PutsConsumeEdits, "but the model shows");
+}

@@ -36,6 +36,7 @@ mod scale;
 mod storage;
 mod stories;
 mod sweeps;
+mod targets;
 mod traces;
 mod transactions;
 mod undrops;

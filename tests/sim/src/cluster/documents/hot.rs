@@ -43,6 +43,10 @@ pub(super) struct HotDocument {
     log: Vec<(Actor, Hlc, String)>,
     /// The first write in `log` that is concurrent with one of this round.
     first_concurrent: usize,
+    /// The first write in `log` that follows the latest read without a document.
+    first_of_document: usize,
+    /// Whether a put from before that has followed it, and so brought the earlier document back.
+    is_brought_back: bool,
     /// Whether the model no longer knows the content. A new key then takes its place.
     is_abandoned: bool,
 }
@@ -84,6 +88,8 @@ impl HotDocument {
             in_flight_count: 0,
             log: Vec::new(),
             first_concurrent: 0,
+            first_of_document: 0,
+            is_brought_back: false,
             is_abandoned: false,
         }
     }
@@ -117,10 +123,31 @@ impl HotDocument {
         ))
     }
 
+    /// Checks that a patch would be taken from exactly the copies of the present document.
+    fn check_births(&self, object: &Object) -> Result<(), String> {
+        if self.spec.conflict() != Conflict::DeleteWins || self.model.read(0).is_none() {
+            return Ok(());
+        }
+        for copy in &self.copies {
+            let is_present = copy.writes_count > self.first_of_document;
+            let is_taken = object.is_document_of(copy.observed.object.context());
+            if is_taken != is_present && (is_present || !self.is_brought_back) {
+                let count = copy.writes_count;
+                return Err(format!(
+                    "{:?}: a patch after write {count} is taken: {is_taken}\n  {object:?}",
+                    self.place
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Adds a write to the model.
     fn note(&mut self, plan: &Plan, actor: Actor) {
         let Plan { request, date, is_offline, .. } = plan;
         let copy = plan.copy.map(|copy| &self.copies[copy]);
+        let is_earlier = copy.is_some_and(|copy| copy.writes_count < self.first_of_document);
+        self.is_brought_back |= is_earlier && !is_offline && matches!(request, Request::Put(_));
         let found = self.copies.last().filter(|_| *is_offline).map(|found| &found.model);
         let blind = Writer {
             actor: actor.0,
@@ -183,7 +210,7 @@ impl Application<'_> {
         let is_determined = hot.is_determined();
         if !is_determined {
             world.count("reads that pruning decides");
-        } else if let Err(fault) = hot.compare(&object) {
+        } else if let Err(fault) = hot.compare(&object).and_then(|()| hot.check_births(&object)) {
             hot.is_abandoned = true;
             return world.find("fields", fault);
         } else if !hot.log.is_empty() {
@@ -219,9 +246,12 @@ impl Application<'_> {
 
         // A put replaces the values that may be pruned, and the hidden fields that may be purged.
         // No device keeps such a read.
-        if !is_determined
-            || hot.spec.conflict() == Conflict::DeleteWins && hot.model.read(0).is_none()
-        {
+        let is_deleted = hot.spec.conflict() == Conflict::DeleteWins && hot.model.read(0).is_none();
+        if is_deleted {
+            hot.first_of_document = hot.log.len();
+            hot.is_brought_back = false;
+        }
+        if !is_determined || is_deleted {
             let request = request::draw_put(&mut world.dice);
             let copy = Some(hot.copies.len() - 1);
             self.write_hot(index, &Plan { request, date, copy, is_offline: false });
@@ -265,8 +295,12 @@ impl Application<'_> {
         let purged = self.purgeable_day(index);
         let world = &mut self.sim.world;
         let hot = &mut self.hot[index];
-        let operation = &request::operation(&plan.request);
         let wall = client_clock(world.now, 0).wall;
+        let mut operation = request::operation(&plan.request);
+        if let Some(found) = hot.copies.last().filter(|_| plan.is_offline) {
+            found.observed.object.set_birth_in(&mut operation, wall);
+        }
+        let operation = &operation;
         let observed = &plan.copy.map(|copy| hot.copies[copy].observed.clone()).unwrap_or_default();
         let quorum =
             Some(if world.dice.percent(30) { QuorumMode::Sloppy } else { QuorumMode::Strict });
@@ -304,17 +338,23 @@ impl Application<'_> {
                 operation,
                 date: plan.date,
                 changes: &changes,
+                spares_values: false,
                 session: bound.dot.actor,
             };
             let overtaken = write
                 .overtaken(&found.observed.object, found.horizon, wall)
                 .expect("fields keep their types");
             let mut delta = Object::decode(&bound.delta).expect("a session binds canonical deltas");
-            delta.merge_into(&overtaken);
+            delta.merge_removal(&overtaken);
             bound.delta = delta.encode();
             bound.contexts.extend_from_slice(&found.observed.contexts);
             bound.has_read = plan.request != Request::Delete;
             world.count("offline writes");
+        }
+        if world.mutant == Some(Mutant::PutsConsumeEdits) {
+            let mut delta = Object::decode(&bound.delta).expect("a session binds canonical deltas");
+            delta.merge_into(&delta.removal(bound.dot.actor));
+            bound.delta = delta.encode();
         }
         hot.note(plan, bound.dot.actor);
         hot.in_flight_count += 1;

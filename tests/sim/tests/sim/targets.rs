@@ -1,0 +1,208 @@
+//! Writes that depend on the state of their key, at a replica that has missed it. A script that
+//! needs one rule also runs without it.
+
+use shoal_client::session::{Intent, Observed};
+use shoal_core::rules::Rule;
+use shoal_protocol::client::{
+    ClientResponse, DataRequest, Get, KeyspaceKind, KeyspaceSpec, Operate, QuorumMode,
+};
+use shoal_protocol::document::{Document, merge_patch, whole_write};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::KeyspaceId;
+use shoal_protocol::object::{Conflict, Element, Operation, Patch, Value, View};
+use shoal_protocol::time::WallTime;
+use shoal_sim::cluster::faults::{Act, Talk};
+use shoal_sim::cluster::stage::{Stage, USUAL};
+use shoal_sim::cluster::world::client_clock;
+
+/// The node that misses writes.
+const LATE: usize = 2;
+
+fn needs(rule: Rule, ends_well: impl Fn() -> bool) {
+    assert!(ends_well());
+    Rule::break_only(Some(rule));
+    assert!(!ends_well(), "{rule:?} is broken");
+    Rule::break_only(None);
+}
+
+fn cluster(conflict: Conflict) -> (Stage, KeyspaceId) {
+    let mut stage = Stage::new(3);
+    let spec = KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..USUAL };
+    let keyspace = stage.create_as("docs", spec);
+    stage.act(Act::Hush(0, Talk::Handoff));
+    stage.act(Act::Hush(1, Talk::Handoff));
+    stage.act(Act::Hush(LATE, Talk::Repair));
+    (stage, keyspace)
+}
+
+/// Writes these keys while the late node cannot be reached.
+fn miss(stage: &mut Stage, keyspace: KeyspaceId, keys_count: u32, operation: &Operation) {
+    stage.act(Act::Halt(LATE));
+    stage.pause(30);
+    for key in 0..keys_count {
+        stage.operate(0, keyspace, key, operation.clone()).unwrap();
+    }
+    stage.act(Act::Boot(LATE));
+    stage.pause(90);
+}
+
+fn request(keyspace: KeyspaceId, key: u32, operation: Operation) -> Operate {
+    let place = Stage::place(keyspace, key);
+    Operate { place, operation, context: None, w: None, quorum: None, level: None }
+}
+
+/// Returns the request as a plain HTTP client sends it, or as one with a session.
+fn in_form(operate: Operate, is_numbered: bool) -> DataRequest {
+    if is_numbered {
+        DataRequest::Numbered { operate: Box::new(operate), number: 1, is_exact: true }
+    } else {
+        DataRequest::Operate(operate)
+    }
+}
+
+fn in_field(name: &str, operation: Operation) -> Operation {
+    Operation::MapUpdate { field: name.into(), operation: Box::new(operation) }
+}
+
+fn edits() -> [Operation; 3] {
+    [
+        Operation::CounterAdd { by: 1 },
+        Operation::SetAdd { element: Element::Int(1) },
+        Operation::Enable,
+    ]
+}
+
+fn is_wrong_type(result: Result<ClientResponse, RequestError>) -> bool {
+    matches!(result, Err(RequestError::WrongType { .. }))
+}
+
+#[test]
+fn a_late_replica_makes_no_counter_set_or_flag_of_a_value() {
+    needs(Rule::FirstTypeNeedsQuorum, || {
+        let (mut stage, keyspace) = cluster(Conflict::Lww);
+        miss(&mut stage, keyspace, 3, &Operation::Put { value: Value::json("1") });
+        (0..).zip(edits()).all(|(key, edit)| {
+            is_wrong_type(stage.send(LATE, in_form(request(keyspace, key, edit), false)))
+        })
+    });
+}
+
+#[test]
+fn a_new_counter_needs_only_the_replicas_of_its_write() {
+    let (mut stage, keyspace) = cluster(Conflict::Lww);
+    stage.act(Act::Halt(0));
+    stage.pause(30);
+    stage.operate(LATE, keyspace, 0, Operation::CounterAdd { by: 1 }).unwrap();
+
+    stage.act(Act::Halt(1));
+    stage.pause(30);
+    let weak = Operate {
+        w: Some(1),
+        quorum: Some(QuorumMode::Strict),
+        ..request(keyspace, 1, Operation::CounterAdd { by: 1 })
+    };
+    stage.send(LATE, DataRequest::Operate(weak)).unwrap();
+}
+
+#[test]
+fn a_late_replica_adds_to_no_field_of_another_type() {
+    let (mut stage, keyspace) = cluster(Conflict::Lww);
+    miss(&mut stage, keyspace, 4, &whole_write(r#"{"title":"Hello"}"#).unwrap());
+    let add = Operation::CounterAdd { by: 1 };
+    let patch = Operation::Patch(Patch::new(vec![(vec!["title".into()], add.clone())]).unwrap());
+    let forms = [
+        (patch.clone(), false),
+        (patch, true),
+        (in_field("title", add.clone()), false),
+        (add, true),
+    ];
+    for (key, (operation, is_numbered)) in (0..).zip(forms) {
+        let result = stage.send(LATE, in_form(request(keyspace, key, operation), is_numbered));
+        assert!(is_wrong_type(result), "{key}");
+    }
+}
+
+#[test]
+fn a_put_replaces_both_types_of_a_key() {
+    let (mut stage, keyspace) = cluster(Conflict::Lww);
+    miss(&mut stage, keyspace, 3, &Operation::CounterAdd { by: 1 });
+    let put = |json| Operation::Put { value: Value::json(json) };
+    for key in 0..3 {
+        stage.operate(LATE, keyspace, key, put("1")).unwrap();
+        let both = stage.read_through(0, keyspace, key).unwrap();
+        assert!(both.has_value_beside_other_type());
+    }
+
+    // A session that has not read the key leaves the put to a replica.
+    let place = Stage::place(keyspace, 2);
+    let intent = Intent {
+        place: &place,
+        spec: &KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL },
+        operation: &put("2"),
+        observed: &Observed::default(),
+        w: None,
+        quorum: None,
+        level: None,
+    };
+    stage.write_in_session(0, &intent).unwrap();
+    for (key, is_numbered) in [(0, false), (1, true)] {
+        stage.send(0, in_form(request(keyspace, key, put("2")), is_numbered)).unwrap();
+    }
+
+    for key in 0..3 {
+        let view = stage.read_through(1, keyspace, key).unwrap().view(Conflict::Lww, WallTime(0));
+        assert_eq!(view, View::Register { values: vec![Value::json("2")] });
+    }
+}
+
+#[test]
+fn a_patch_of_a_deleted_document_is_not_found_also_if_there_is_a_new_one() {
+    needs(Rule::FieldsAreChecked, || {
+        let (mut stage, keyspace) = cluster(Conflict::DeleteWins);
+        stage.operate(0, keyspace, 0, whole_write(r#"{"guest":"Ada"}"#).unwrap()).unwrap();
+        let get = Get { place: Stage::place(keyspace, 0), r: None, min_ctx: None, level: None };
+        let Ok(ClientResponse::Got(read)) = stage.send(0, DataRequest::Get(get)) else { panic!() };
+
+        let paid = Operation::Put { value: Value::json("true") };
+        let changes = [merge_patch(r#"{"paid":true}"#).unwrap(), in_field("paid", paid)];
+        let mut is_refused = true;
+        for next in [Operation::Delete, whole_write(r#"{"guest":"Ben"}"#).unwrap()] {
+            miss(&mut stage, keyspace, 1, &next);
+            for (change, is_numbered) in changes.iter().flat_map(|one| [(one, false), (one, true)])
+            {
+                let context = Some(read.context.clone());
+                let operate = Operate { context, ..request(keyspace, 0, change.clone()) };
+                let result = stage.send(LATE, in_form(operate, is_numbered));
+                is_refused &= result == Err(RequestError::NoDocument);
+            }
+        }
+        is_refused
+    });
+}
+
+#[test]
+fn patched_fields_end_with_their_document() {
+    for conflict in [Conflict::Lww, Conflict::Siblings] {
+        needs(Rule::FieldsEndWithDocument, || {
+            let (mut stage, keyspace) = cluster(conflict);
+            let mut changes = vec![merge_patch(r#"{"email":"a","user":"b"}"#).unwrap()];
+            changes.extend(edits().map(|edit| in_field("new", edit)));
+
+            let end = WallTime(client_clock(stage.now(), 0).wall.0 + 3_600_000);
+            let mut session = whole_write(r#"{"user":"ada"}"#).unwrap();
+            session.expire_by_default(Some(end));
+            miss(&mut stage, keyspace, 8, &session);
+
+            let forms = changes.iter().flat_map(|change| [(change, false), (change, true)]);
+            (0..).zip(forms).all(|(key, (change, is_numbered))| {
+                stage
+                    .send(LATE, in_form(request(keyspace, key, change.clone()), is_numbered))
+                    .unwrap();
+                let object = stage.read_through(0, keyspace, key).unwrap();
+                let before = Document::of(&object.view(conflict, WallTime(end.0 - 1))).unwrap();
+                assert!(before.json.contains("email") || before.json.contains("new"));
+                object.is_absent(conflict, end)
+            })
+        });
+    }
+}
