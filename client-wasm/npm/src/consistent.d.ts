@@ -111,7 +111,7 @@ export type Precondition = { if_version?: number | null; if_absent?: true; if_pr
 /** When a value expires: after so many seconds, or at so many milliseconds since 1970. */
 export type Lifetime = { expires_in?: number; expires_at?: number };
 export type Bounds = { least?: number | bigint; most?: number | bigint };
-/** The fencing token of a lease. */
+/** The fencing token of a lease. Like each other condition, it is refused if it is `undefined`. */
 export type Fenced = { fence?: number };
 
 /**
@@ -157,8 +157,10 @@ export interface Versioned<T = unknown> {
     patch: unknown extends T ? object : Patch<T>,
     options?: { where?: Where<T>; version?: number | null } & Lifetime,
   ): Promise<number>;
-  /** Deletes the value; with a version, only if the key still has it. */
-  delete(version?: number): Promise<void>;
+  /** Deletes the value without a condition. */
+  delete(): Promise<void>;
+  /** Deletes the value if the key still has the version that `read` returned. */
+  delete(version: number | null): Promise<void>;
   /**
    * Replaces the value by the result of `change`, which is called again if another write comes in
    * between.

@@ -7,6 +7,7 @@
 // documentation: consistent.d.ts.
 
 import { ShoalError } from './errors.js';
+import { checkConditions } from './http/arguments.js';
 import { Call, onAbort, sleep } from './http/call.js';
 import { ATTEMPT_MS, Contention } from './http/contention.js';
 import { patchMembers } from './http/documents.js';
@@ -139,6 +140,9 @@ function restoreDigits(operation, read) {
 }
 
 const isServed = ({ code }) => !code || code === 'not_found';
+// The version of an absent key is `null`.
+const versionCondition = (version) =>
+  version === null ? { if_absent: true } : { if_version: version };
 
 export class Versioned {
   #nodes;
@@ -150,16 +154,23 @@ export class Versioned {
     this.#terms = { at: transactions.encodeAddress(address), fence };
   }
 
-  fenced = (fence) => new Versioned(this.#nodes, this.address, fence);
+  fenced = (fence) => {
+    checkConditions({ fence });
+    return new Versioned(this.#nodes, this.address, fence);
+  };
   create = (value, lifetime) => this.#put(value, lifetime, { if_absent: true });
   replace = (version, value, lifetime) =>
-    this.#put(value, lifetime, {
-      if_version: version ?? undefined,
-      if_absent: version == null || undefined,
-    });
+    this.#put(value, lifetime, versionCondition(version ?? null));
   put = (value, lifetime) => this.#put(value, lifetime);
-  delete = async (version) => void (await this.apply({ delete: true, if_version: version }));
-  add = async (by, { least, most } = {}) => (await this.apply({ add: by, least, most })).value;
+  delete = async (...given) => {
+    const [version] = given;
+    if (given.length > 0) checkConditions({ version });
+    await this.apply({ delete: true, ...versionCondition(version) });
+  };
+  add = async (by, bounds = {}) => {
+    checkConditions(bounds);
+    return (await this.apply({ add: by, least: bounds.least, most: bounds.most })).value;
+  };
   next = async (count = 1) => (await this.apply({ next: count })).value;
   apply = (operation, hedge) => this.#nodes.write({ ...this.#terms, ...operation }, hedge);
 
@@ -171,7 +182,9 @@ export class Versioned {
     return { ...transactions.stateOf(record), fence: record?.lease?.fence ?? null };
   }
 
-  async patch(patch, { where, version, expires_in, expires_at } = {}) {
+  async patch(patch, options = {}) {
+    checkConditions(options);
+    const { where, version, expires_in, expires_at } = options;
     // A condition on `undefined` would be lost in JSON.
     new Query({ where });
     return (
@@ -180,8 +193,7 @@ export class Versioned {
         where,
         expires_in,
         expires_at,
-        if_version: version ?? undefined,
-        if_absent: version === null || undefined,
+        ...versionCondition(version),
       })
     ).version;
   }

@@ -95,8 +95,9 @@ export interface After<R> extends Fenced {
   /**
    * The write replaces only what this read has seen, and unchanged numbers keep all their digits.
    * In a consistent keyspace it fails with `changed`, `exists` or `absent` unless the key is still
-   * as it was read. `null`, which `getDocument` returns for an absent key, is no condition: it does
-   * not require that the key is still absent.
+   * as it was read. `null`, which `getDocument` returns for an absent key, there requires that the
+   * key is still absent. In other keyspaces it is the same as leaving `after` out. `undefined` is
+   * refused.
    */
   after?: R | null;
 }
@@ -173,8 +174,7 @@ export class Client implements AsyncDisposable {
   ): Promise<Written>;
   delete(address: Address, options?: WriteOptions & After<Entry | Document>): Promise<Written>;
   /**
-   * Applies an operation. It counts once, however often the client has to send it, unless the
-   * result says `atLeastOnce`.
+   * Applies an operation. It counts once, however often the client has to send it.
    */
   apply(
     address: Address,
@@ -550,8 +550,9 @@ export interface Written {
   /** Whether fewer acks were awaited than the keyspace requires. */
   readonly weak: boolean;
   /**
-   * Whether the key had 200 sessions already. If the client had to send the write several times, it
-   * may then have counted each time.
+   * Whether the key had 200 sessions already, so that the write was made without this client's. The
+   * client sends such a write only once, and a lost response is an `UnknownOutcome` without
+   * `write`.
    */
   readonly atLeastOnce: boolean;
   /** The new version, in a consistent keyspace. */

@@ -327,15 +327,10 @@ function connect(nodes, options, closed) {
 // Returns the write of an operation, on the condition that the key is as the read `unchanged` has
 // seen it.
 function post(at, members, options, unchanged) {
-  const condition =
-    unchanged &&
-    (unchanged.version === null
-      ? { 'if-none-match': '*' }
-      : { 'if-match': `"${unchanged.version}"` });
   const headers = {
     'content-type': 'application/json',
     'shoal-fence': options.fence,
-    ...condition,
+    ...conditionOf(unchanged),
   };
   return {
     at,
@@ -344,6 +339,14 @@ function post(at, members, options, unchanged) {
     headers,
     body: stringify(members),
   };
+}
+
+// Returns the header that demands a key to be as it was read. `null` is the read of an absent
+// document.
+function conditionOf(read) {
+  if (read === undefined) return {};
+  const isAbsent = read === null || read.version === null;
+  return isAbsent ? { 'if-none-match': '*' } : { 'if-match': `"${read.version}"` };
 }
 
 // Returns a transaction of consistent.js with the conventions of this client.

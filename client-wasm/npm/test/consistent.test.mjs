@@ -28,6 +28,29 @@ test('a key is created once, and replaced only by its version', async () => {
   await assert.rejects(versioned(shoal, 'app/names/ada').create(1), /consistent keyspace/);
 });
 
+test('a condition that is undefined or null does not make a write unconditional', async () => {
+  const at = 'core/names/conditions';
+  const key = versioned(shoal, at);
+  const version = await key.create(1);
+  const { fence } = await key.read();
+  const mistakes = [
+    () => key.delete(undefined),
+    () => key.patch({ a: 1 }, { version: undefined }),
+    () => key.patch({ a: 1 }, { where: undefined }),
+    () => key.patch({ a: 1 }, { where: null }),
+    () => key.add(-5, { least: undefined }),
+    async () => key.fenced(fence).put(2),
+    async () => key.fenced(undefined).put(2),
+    () => transaction(shoal, (tx) => tx.put(at, 2, { fence: undefined })),
+    () => transaction(shoal, (tx) => tx.patch(at, { a: 1 }, { where: undefined })),
+    () => transaction(shoal, (tx) => tx.add(at, 5, { most: undefined })),
+    () => transaction(shoal, (tx) => tx.delete(at, { fence })),
+  ];
+  for (const mistake of mistakes) await assert.rejects(mistake, { code: 'config' }, `${mistake}`);
+  await assert.rejects(key.delete(null), { code: 'exists' });
+  assert.equal((await key.read()).version, version);
+});
+
 test('concurrent updates and additions all count, also if responses are lost', async (t) => {
   const real = globalThis.fetch;
   let count = 0;

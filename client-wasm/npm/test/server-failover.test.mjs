@@ -294,7 +294,7 @@ test('a mistake that JSON would hide is refused before anything is sent', async 
   assert.deepEqual(sent, []);
 });
 
-test('a condition that is undefined does not make a write unconditional', async (t) => {
+test('a condition that is undefined or null does not make a write unconditional', async (t) => {
   const { shoal, sent } = start(t);
   const at = 'k/a/b';
   const mistakes = [
@@ -310,6 +310,13 @@ test('a condition that is undefined does not make a write unconditional', async 
     () => shoal.clear('k/a', { prefix: undefined }),
     () => shoal.transaction((tx) => tx.put(at, 1, { fence: undefined })),
     async () => new Operation({ put: 1, if_version: undefined }),
+    () => shoal.put(at, 1, { fence: null }),
+    () => shoal.patch(at, { a: 1 }, { where: null }),
+    () => shoal.add(at, -1, { least: null }),
+    () => shoal.commit([{ at, put: 1, if_absent: null }]),
+    () => shoal.commit([{ at, delete: true, fence: null }]),
+    () => shoal.clear('k/a', { prefix: null }),
+    () => shoal.transaction((tx) => tx.delete(at, { fence: null })),
   ];
   for (const mistake of mistakes) await assert.rejects(mistake, { code: 'config' }, `${mistake}`);
   assert.deepEqual(sent, []);

@@ -250,3 +250,20 @@ test('a node grants a turn, takes it with a commit, and ends it on request', asy
   await ended.promise;
   assert.equal(accepted[3], 'end');
 });
+
+test('`after: null` requires that a consistent key is still absent', async (t) => {
+  const shoal = connect(t);
+  const at = 'core/seats/12A';
+  const absent = await shoal.getDocument(at);
+  await shoal.putDocument(at, { guest: 'Ada' }, { after: absent });
+
+  const lateWrites = [
+    () => shoal.putDocument(at, { guest: 'Ben' }, { after: absent }),
+    () => shoal.patch(at, { guest: 'Ben' }, { after: absent }),
+    () => shoal.put(at, 'Ben', { after: absent }),
+    () => shoal.put(at, new Uint8Array(1), { after: absent }),
+    () => shoal.delete(at, { after: absent }),
+  ];
+  for (const write of lateWrites) await assert.rejects(write, { code: 'exists' }, `${write}`);
+  assert.deepEqual((await shoal.getDocument(at)).value, { guest: 'Ada' });
+});

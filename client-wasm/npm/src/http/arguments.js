@@ -16,8 +16,11 @@ const CONDITIONS = [
   'if_version',
   'least',
   'most',
+  'version',
   'where',
 ];
+// Those that come from a read, in which `null` stands for an absent key.
+const READS = ['after', 'if_version', 'version'];
 const ACTION_MEMBERS = [
   'at get check put document patch atomic add delete',
   'if_version if_absent if_present where fence least most',
@@ -53,12 +56,13 @@ export function checkActions(actions) {
   }
 }
 
-// JSON would leave out a condition such as `if_version: row?.version`, and the write would be made
-// without it.
+// A request would leave out a condition such as `if_version: row?.version` or `fence: state.fence`,
+// and the write would be made without it.
 export function checkConditions(members, names = CONDITIONS) {
   for (const name of names) {
-    if (name in members && members[name] === undefined)
-      throw new ShoalError('config', `\`${name}\` is undefined; give it a value, or leave it out`);
+    const value = members[name];
+    if (name in members && (value === undefined || (value === null && !READS.includes(name))))
+      throw new ShoalError('config', `\`${name}\` is ${value}; give it a value, or leave it out`);
   }
 }
 

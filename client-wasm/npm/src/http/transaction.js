@@ -12,7 +12,7 @@ import { ShoalError } from '../errors.js';
 import { Query } from '../query/query.js';
 import { parseWithDigits } from '../values/digits.js';
 import { checkJson, isFields, stringify, textOf } from '../values/json.js';
-import { checkActions } from './arguments.js';
+import { checkActions, checkConditions } from './arguments.js';
 import { conflict } from './contention.js';
 import { encodePatch, patchMembers, withAtomicPaths } from './documents.js';
 import { checkName } from './urls.js';
@@ -94,13 +94,19 @@ class Run {
       return await work({
         get: async (at) => (await this.#read([at]))[0],
         snapshot: (addresses) => this.#read(addresses),
-        put: (at, value, { fence, expires_in, expires_at, new_lifetime } = {}) =>
-          this.#write({ at, put: copyOf(value), fence, expires_in, expires_at }, new_lifetime),
-        patch: (at, patch, { where, fence, expires_in, expires_at } = {}) =>
-          this.#write({ at, ...copyOf(patchMembers(patch)), where, fence, expires_in, expires_at }),
-        add: (at, by, { least, most, fence } = {}) =>
-          this.#write({ at, add: by, least, most, fence }),
-        delete: (at, { fence } = {}) => this.#write({ at, delete: true, fence }),
+        put: (at, value, options) => {
+          const { fence, expires_in, expires_at, new_lifetime } = checked(options);
+          this.#write({ at, put: copyOf(value), fence, expires_in, expires_at }, new_lifetime);
+        },
+        patch: (at, patch, options) => {
+          const { where, fence, expires_in, expires_at } = checked(options);
+          this.#write({ at, ...copyOf(patchMembers(patch)), where, fence, expires_in, expires_at });
+        },
+        add: (at, by, options) => {
+          const { least, most, fence } = checked(options);
+          this.#write({ at, add: by, least, most, fence });
+        },
+        delete: (at, options) => this.#write({ at, delete: true, fence: checked(options).fence }),
       });
     } finally {
       this.#hasReturned = true;
@@ -220,6 +226,12 @@ export async function perform(send, actions, idempotency_key) {
       error.unmet = error.problem.unmet.map((one) => ({ ...one, at: actions[one.index].at }));
     throw error.code === 'conflict' ? conflict() : error;
   }
+}
+
+// Returns the options of a write in a transaction.
+function checked(options = {}) {
+  checkConditions(options);
+  return options;
 }
 
 function encodeAction(action) {
