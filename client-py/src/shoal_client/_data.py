@@ -294,7 +294,7 @@ class Written:
     #: Whether fewer acks were awaited than the keyspace requires.
     weak: bool
     #: Whether the key was crowded: it has too many writers to recognize a repeated write.
-    #: If the client had to send the write several times, it may then have counted each time.
+    #: The client sends such a write only once, so a lost response is an `UnknownOutcome`.
     at_least_once: bool
     #: The new version, in a consistent keyspace. There, `acks` is the size of a majority.
     version: int | None = None

@@ -41,8 +41,9 @@ class UnknownOutcome(ShoalError):
     """Some replica may have stored the write. Pass `write` to `repeat`; calling the first method
     again is another write.
 
-    `write` is `None` if the request had no session, and in a consistent keyspace. Read the key
-    then, and decide. A `commit` can be repeated with `problem["idempotency_key"]`.
+    `write` is `None` if the request had no session, as at a crowded key, and in a consistent
+    keyspace. Read the key then, and decide. A `commit` can be repeated with
+    `problem["idempotency_key"]`.
     """
 
     def __init__(self, detail: str, write: PendingWrite | None = None) -> None:

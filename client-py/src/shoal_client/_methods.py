@@ -392,6 +392,10 @@ class Methods(Queries, Groups):
     @method
     def repeat(self, write: PendingWrite) -> Call[Written]:
         """Sends the write of an `UnknownOutcome` again."""
+        if not isinstance(write, PendingWrite):
+            raise ShoalError(
+                "config", "`repeat` takes the `write` of an UnknownOutcome, if it has one"
+            )
         return self._cluster.writer.repeat(write, self._cluster.deadline())
 
     @method

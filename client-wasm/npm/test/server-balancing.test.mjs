@@ -4,6 +4,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Client, Operation } from 'shoal-client/server';
+import { Numbering, SESSION_KEYS_MAX } from '../src/server/numbering.js';
 import { casesIn, perform, shown } from './cases.mjs';
 import { ScriptedCluster, VirtualClock } from './scripted.mjs';
 
@@ -140,6 +141,36 @@ test('the repetition of a hedged write never falls back', async (t) => {
   cluster.requests = [];
   await assert.rejects(clock.run(client.repeat(write)), { code: 'unknown' });
   checkCounts(cluster.requests, { attempts: 1, may_fall_back: 0 });
+});
+
+test('a write that may be stored without its session offers no repetition', async (t) => {
+  const { clock, cluster, client } = start(t);
+  cluster.keys.k = { first: [{ crowded: true }, { reset: true }] };
+  const added = client.apply('app/c/k', Operation.counterAdd(1));
+  const { code, write } = await clock.run(added.catch((error) => error));
+  assert.deepEqual([code, write], ['unknown', null]);
+});
+
+test('new keys bring no further sessions into the keys that are written again', () => {
+  const numbering = new Numbering();
+  let sessionsCount = 0;
+  const write = (at) => {
+    const reserved = numbering.reserve(at);
+    if (reserved) return `${reserved.session.name}:${reserved.number}`;
+    numbering.begin(`s${++sessionsCount}`);
+    return write(at);
+  };
+
+  const busy = [];
+  const rare = [];
+  for (let round = 0; round < 4; round++) {
+    busy.push(write('busy'), write('busy'));
+    rare.push(write('rare'));
+    for (let key = 0; key < SESSION_KEYS_MAX; key++) write(`${round}/${key}`);
+  }
+  assert.equal(sessionsCount, 5);
+  assert.deepEqual(busy, ['s1:1', 's1:2', 's1:3', 's1:4', 's1:5', 's1:6', 's1:7', 's1:8']);
+  assert.deepEqual(rare, ['s1:1', 's2:1', 's2:2', 's2:3']);
 });
 
 test('calls with different tokens share no request', async (t) => {

@@ -137,7 +137,6 @@ class Race(Generic[T]):
             self._hedge_at = now + DELAY_SECONDS_MIN
             return
 
-        self._retries.was_hedged = True
         # An attempt that has failed meanwhile may have changed how the request must be sent.
         hedge = self._cluster.begin_attempt(self._retries.request, node, seconds, late.deadline)
         self._running.append(hedge)

@@ -2,8 +2,7 @@
 
 Source: docs/design/requests.md#retries.
 Invariants: a write that may be stored is never reported as refused, because the application would
-then make it again. A write without a number is not repeated once it may be stored, and a hedged one
-that may be stored keeps its session. Either could otherwise count twice.
+then make it again. A write that would count again is not repeated once it may be stored.
 """
 
 from __future__ import annotations
@@ -58,9 +57,8 @@ class Retries(Generic[T]):
         #: The node of each attempt that has failed, and those that have refused with `NODE_FAULTS`.
         self.failed: list[Node] = []
         self._suspects: list[Node] = []
-        #: Whether an attempt of this write may be stored, and whether two were in flight at once.
+        #: Whether an attempt of this write may be stored.
         self.may_be_stored = False
-        self.was_hedged = False
         self._may_read_again = True
 
     def run(self) -> Call[T]:
@@ -227,8 +225,6 @@ class Retries(Generic[T]):
     def _pause_after(self, failure: Failure) -> float | None:
         """Returns how long to wait before the next attempt; `None` if there must be none."""
         code = failure.error.code
-        if code == "crowded":
-            return 0 if self._allow_fallback() else None
         if code == "unavailable" and self.request.can_fall_back:
             return None
         if self.may_be_stored and self.request.repeat == "counts_again":
@@ -238,19 +234,6 @@ class Retries(Generic[T]):
         if not may_go_on(failure.error, len(self.failed), nodes_count):
             return None
         return max(backoff(len(self.failed), nodes_count), failure.pause_seconds)
-
-    def _allow_fallback(self) -> bool:
-        """Lets the next attempts write a crowded key without the session, unless a hedge could
-        then count twice.
-        """
-        if "fallback" not in self.request.parameters or (self.was_hedged and self.may_be_stored):
-            return False
-        parameters = {**self.request.parameters}
-        del parameters["fallback"]
-        self.request = replace(self.request, parameters=parameters, may_hedge=False)
-        # The refusal was no fault of a node, and must not move the write to another region.
-        self.failed = []
-        return True
 
     def _reported(self, error: ShoalError) -> ShoalError:
         return UnknownOutcome(str(error)) if self.may_be_stored else error

@@ -4,8 +4,9 @@ The client numbers its writes to each key within a session, and the node recogni
 number. A key that records too many sessions is *crowded*, and takes further writes without theirs.
 Consistent keyspaces use an idempotency key instead: the name of a *slot*, and a timestamp.
 Source: docs/reference/http.md.
-Invariant: a session's number is never used for two operations, because the second would be taken
-for a repetition.
+Invariants: a session's number is never used for two operations, because the second would be taken
+for a repetition. A write that a node may make without its session is never sent again, because it
+would count twice. Every other attempt forbids that with `fallback=false`.
 """
 
 from __future__ import annotations
@@ -13,13 +14,14 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from operator import index, itemgetter
 from typing import TYPE_CHECKING, Any
 
 from .._calls import Call, hold
 from .._data import Written
 from .._errors import PendingWrite, ShoalError, UnknownOutcome
+from .numbering import Numbering, Session
 from .request import Request
 from .retries import Retries
 from .slots import Slots
@@ -27,29 +29,9 @@ from .slots import Slots
 if TYPE_CHECKING:
     from .cluster import Cluster
 
-#: A session is replaced after this time, or when it has written this many keys. Nodes accept it for
-#: at least two days.
-SESSION_SECONDS = 24 * 3600
-SESSION_KEYS_MAX = 65_536
-
-
-@dataclass
-class Session:
-    """A session, with the number of its last write to each key. `None`: that write may be in
-    flight, so the key needs another session.
-    """
-
-    name: str
-    began: float
-    numbers: dict[str, int | None] = field(default_factory=dict)
-    #: The keys whose last write was made without the session. Their next one is not hedged.
-    crowded: set[str] = field(default_factory=set)
-
-    def can_write(self, path: str) -> bool:
-        """Returns whether the next write to this key can be numbered."""
-        is_young = 0 <= time.time() - self.began < SESSION_SECONDS
-        has_room = len(self.numbers) < SESSION_KEYS_MAX
-        return is_young and has_room and self.numbers.get(path, 0) is not None
+#: The refusals after which a key needs another session. It may lack the session's last number, for
+#: example after a write with few acks, or after an unknown one that was not stored.
+SESSION_ERRORS = ("session_expired", "number_too_early")
 
 
 class Writer:
@@ -60,11 +42,16 @@ class Writer:
         self.restart()
 
     def restart(self) -> None:
-        self.session: Session | None = None
+        self._numbering = Numbering()
         self._slot = secrets.token_hex(8)
         self._holder_slot = secrets.token_hex(8)
         self._stamp = 0
         self.commit_slots = Slots()
+
+    @property
+    def session(self) -> Session | None:
+        """The session of the keys that are written for the first time."""
+        return self._numbering.session
 
     def write(self, request: Request, deadline: float) -> Call[Written]:
         """Sends a write in the way of its keyspace, until there is a verdict. The caller holds the
@@ -83,10 +70,8 @@ class Writer:
         try:
             return (yield from self._write_in_session(request, deadline))
         except ShoalError as error:
-            # The key may lack the session's numbers, for example after a write with few acks.
-            if error.code not in ("session_expired", "number_too_early"):
+            if error.code not in SESSION_ERRORS:
                 raise
-        self.session = None
         return (yield from self._write_in_session(request, deadline))
 
     def decide(self, request: Request, deadline: float, read: Callable[[Any], int]) -> Call[int]:
@@ -106,12 +91,12 @@ class Writer:
 
     def repeat(self, write: PendingWrite, deadline: float) -> Call[Written]:
         """Sends a numbered write again, after its outcome was unknown."""
+        parameters = {**write.parameters, "fallback": "false"}
         request = Request(
-            write.method, write.path, write.parameters, write.headers, write.body, "counts_once"
+            write.method, write.path, parameters, write.headers, write.body, "counts_once"
         )
         retries = Retries(self._cluster, request, deadline, Written.of)
         retries.may_be_stored = True
-        retries.was_hedged = "fallback" in write.parameters
         return _run_numbered(retries)
 
     def _decide_in(
@@ -138,60 +123,59 @@ class Writer:
     def _write_in_session(self, request: Request, deadline: float) -> Call[Written]:
         """Sends a write with the next number of its key."""
         path = request.path
-        session = yield from self._session_for(path, deadline)
-        last = session.numbers.get(path) or 0
-        headers = {**request.headers, "Shoal-Session": f"{session.name}:{last + 1}"}
+        session, number = yield from self._reserve(path, deadline)
+        headers = {**request.headers, "Shoal-Session": f"{session.name}:{number}"}
+        numbered = Request(request.method, path, request.parameters, headers, request.body)
 
-        # Both attempts of a hedged write would count if a node made them without their session.
-        may_hedge = path not in session.crowded
-        parameters = (
-            {**request.parameters, "fallback": "false"} if may_hedge else request.parameters
-        )
-        numbered = Request(
-            request.method,
-            path,
-            parameters,
-            headers,
-            request.body,
-            repeat="counts_once",
-            may_hedge=may_hedge,
-        )
-
-        # If the caller is cancelled, the number stays reserved.
-        session.numbers[path] = None
         try:
-            written = yield from _run_numbered(
-                Retries(self._cluster, numbered, deadline, Written.of)
-            )
-        except ShoalError as error:
-            session.numbers[path] = None if error.code == "unknown" else last
+            written = yield from self._send(numbered, path in session.crowded, deadline)
+        except BaseException as error:
+            if isinstance(error, ShoalError) and error.code != "unknown":
+                self._numbering.release(session, path, number)
+                if error.code in SESSION_ERRORS:
+                    self._numbering.leave(session, path)
+            # The write is unknown or cancelled, so its number stays used. The next one goes on in
+            # this session if a node finds this one. But after a patch with an addition, its total
+            # could deliver that addition without the other fields.
+            elif b'"patch"' in request.body and b'"counter_add"' in request.body:
+                self._numbering.leave(session, path)
             raise
 
         if written.at_least_once:
             # A crowded key does not record the number.
-            session.numbers[path] = last
+            self._numbering.release(session, path, number)
             session.crowded.add(path)
         else:
-            session.numbers[path] = last + 1
             session.crowded.discard(path)
         return written
 
-    def _session_for(self, path: str, deadline: float) -> Call[Session]:
-        """Returns a session that can write this key."""
-        session = self.session
-        if session and session.can_write(path):
-            return session
+    def _send(self, numbered: Request, was_crowded: bool, deadline: float) -> Call[Written]:
+        """Sends a numbered write in its session, or once without it if the key is crowded."""
+        if not was_crowded:
+            parameters = {**numbered.parameters, "fallback": "false"}
+            exact = replace(numbered, parameters=parameters, repeat="counts_once", may_hedge=True)
+            try:
+                retries = Retries(self._cluster, exact, deadline, Written.of)
+                return (yield from _run_numbered(retries))
+            except ShoalError as error:
+                # If an attempt may be stored, the error is `unknown` instead.
+                if error.code != "crowded":
+                    raise
 
-        # Concurrent calls must agree on one session, because a key remembers only 200.
-        release = yield from hold("sessions", deadline)
-        session = self.session
-        if not (session and session.can_write(path)):
-            request = Request("POST", "sessions", may_hedge=True)
-            name = yield from self._cluster.request(request, deadline, itemgetter("session"))
-            session = Session(name, time.time())
-            self.session = session
-        release()
-        return session
+        once = replace(numbered, repeat="counts_again")
+        return (yield from Retries(self._cluster, once, deadline, Written.of).run())
+
+    def _reserve(self, path: str, deadline: float) -> Call[tuple[Session, int]]:
+        """Takes the next number of a key, in a new session if it needs one."""
+        while not (reserved := self._numbering.reserve(path)):
+            # Concurrent calls must agree on one session, because a key remembers only 200.
+            release = yield from hold("sessions", deadline)
+            if self._numbering.session is None:
+                request = Request("POST", "sessions", may_hedge=True)
+                name = yield from self._cluster.request(request, deadline, itemgetter("session"))
+                self._numbering.session = Session(name, time.time())
+            release()
+        return reserved
 
 
 def _run_numbered(retries: Retries[Written]) -> Call[Written]:
@@ -203,9 +187,6 @@ def _run_numbered(retries: Retries[Written]) -> Call[Written]:
         parameters = {
             name: str(value) for name, value in request.parameters.items() if value is not None
         }
-        # Only a write that was hedged must never be made without its session.
-        if not retries.was_hedged:
-            parameters.pop("fallback", None)
         write = PendingWrite(
             request.method, request.path, parameters, request.headers, request.body
         )

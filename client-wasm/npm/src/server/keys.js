@@ -5,11 +5,11 @@
 // within a session, and the node recognizes a repeated number. A key that records too many sessions
 // is *crowded*, and takes further writes without theirs.
 //
-// A *write* has `at`, `method`, `parameters`, `headers` and `body`. A session has the number of its
-// last write to each key; `null` if that write may be in flight, so that the key needs another
-// session. It also knows the keys that were `crowded` at that write.
-// Source: docs/reference/http.md. Invariant: a session's number is never used for two operations,
-// because the second would be taken for a repetition.
+// A *write* has `at`, `method`, `parameters`, `headers` and `body`.
+// Source: docs/reference/http.md.
+// Invariants: a session's number is never used for two operations, because the second would be
+// taken for a repetition. A write that a node may make without its session is never sent again,
+// because it would count twice. Every other attempt forbids that with `fallback=false`.
 
 import { ShoalError } from '../errors.js';
 import { UnknownOutcome } from '../http/call.js';
@@ -17,18 +17,15 @@ import { errorOf, having, keyspaceOf } from '../http/transport.js';
 import { stringify } from '../values/json.js';
 import { exactValues } from '../values/terms.js';
 import { decodeName, encodeName, entryOf, inPath, writtenOf } from './data.js';
+import { Numbering } from './numbering.js';
 
-// A session is replaced after this time, or when it has written this many keys. Nodes accept it for
-// at least two days.
-const SESSION_MS = 24 * 3600 * 1000;
-const SESSION_KEYS_MAX = 65_536;
 // The refusals of a region that has stored nothing. A batch that gets no other results moves to the
 // next one.
 const UNSERVED = ['unavailable', 'wrong_region'];
 
 export class Keys {
   #transport;
-  #session;
+  #numbering = new Numbering();
 
   constructor(transport, own) {
     this.#transport = transport;
@@ -213,70 +210,70 @@ export class Keys {
 
   async #writeInSession(write, call) {
     const { at, headers } = write;
-    const session = await this.#sessionFor(at, call);
-    const number = (session.numbers.get(at) ?? 0) + 1;
+    const { session, number } = await this.#reserve(at, call);
     const name = `${session.name}:${number}`;
     const numbered = { ...write, headers: { ...headers, 'shoal-session': name } };
-    // A crowded key takes the write without its session, so a hedge would count again.
-    const sharing = session.crowded.has(at) ? {} : { mayHedge: true, item: itemOf(write, name) };
+
     try {
-      const written = await this.#sendNumbered(numbered, call, sharing);
+      const written = await this.#sendOrFallBack(numbered, session.crowded.has(at), call);
       if (written.atLeastOnce) {
         // A crowded key does not record the number.
+        this.#numbering.release(session, at, number);
         session.crowded.add(at);
       } else {
         session.crowded.delete(at);
-        session.numbers.set(at, number);
       }
       return written;
     } catch (error) {
-      // The next number of this key is not known any more, so its next write needs a new session.
-      if (error instanceof UnknownOutcome || endsSession(error)) session.numbers.set(at, null);
+      // After an unknown outcome the number stays used. The next write goes on in this session if
+      // a node finds this one. But after a patch with an addition, its total could deliver that
+      // addition without the other fields.
+      const isUnknown = error instanceof UnknownOutcome;
+      if (!isUnknown) this.#numbering.release(session, at, number);
+      if (isUnknown ? mayPatchCounter(write) : endsSession(error))
+        this.#numbering.leave(session, at);
       throw error;
     }
   }
 
-  async #sessionFor(at, call) {
-    const usable = () => {
-      const { began, numbers, crowded } = this.#session ?? {};
-      return (
-        Math.abs(Date.now() - began) < SESSION_MS &&
-        numbers.size + crowded.size < SESSION_KEYS_MAX &&
-        numbers.get(at) !== null &&
-        this.#session
-      );
+  // Takes the next number of a key, in a new session if it needs one.
+  async #reserve(at, call) {
+    const numbering = this.#numbering;
+    const read = (body) => having(body, 'session').session;
+    const begin = async () => {
+      if (numbering.hasSession) return;
+      const request = { method: 'POST', path: 'sessions', read, mayHedge: true };
+      numbering.begin(await this.#transport.request(request, call));
     };
-    const read = (body) =>
-      (this.#session = {
-        name: having(body, 'session').session,
-        began: Date.now(),
-        numbers: new Map(),
-        crowded: new Set(),
-      });
-    // Concurrent calls must agree on one session, because a key remembers only 200.
-    return (
-      usable() ||
-      this.#transport.turns.take(
-        'sessions',
-        call,
-        () =>
-          usable() ||
-          this.#transport.request({ method: 'POST', path: 'sessions', read, mayHedge: true }, call),
-      )
-    );
+
+    for (;;) {
+      const reserved = numbering.reserve(at);
+      if (reserved) return reserved;
+      // Concurrent calls must agree on one session, because a key remembers only 200.
+      await this.#transport.turns.take('sessions', call, begin);
+    }
+  }
+
+  // Sends a numbered write in its session, or once without it if the key is crowded.
+  async #sendOrFallBack(write, wasCrowded, call) {
+    if (!wasCrowded) {
+      const item = itemOf(write, write.headers['shoal-session']);
+      try {
+        return await this.#sendNumbered(write, call, { mayHedge: true, item });
+      } catch (error) {
+        // If an attempt may be stored, the error is `unknown` instead.
+        if (error?.code !== 'crowded') throw error;
+      }
+    }
+    return this.#send(write, call, { repeat: 'counts_again' });
   }
 
   async #sendNumbered(write, call, more) {
-    // Once a write was sent to two nodes, either attempt may be stored. It must then never be made
-    // without its session, not even by `repeat`, because it could count twice.
-    let { parameters } = write;
-    const onHedge = () => (parameters = { ...parameters, fallback: false });
-
+    const exact = { ...write, parameters: { ...write.parameters, fallback: false } };
     try {
-      return await this.#send(write, call, { repeat: 'counts_once', onHedge, ...more });
+      return await this.#send(exact, call, { repeat: 'counts_once', ...more });
     } catch (error) {
-      if (error instanceof UnknownOutcome)
-        error.write = { ...write, parameters, body: encodeName(write.body) };
+      if (error instanceof UnknownOutcome) error.write = { ...exact, body: encodeName(write.body) };
       throw error;
     }
   }
@@ -329,5 +326,8 @@ function itemOf({ at, method, headers, body }, session) {
   return { at, session };
 }
 
-// A key may lack the numbers of a session, for example after a write with few acks.
+const mayPatchCounter = ({ body }) =>
+  typeof body === 'string' && body.includes('"patch"') && body.includes('"counter_add"');
+// A key may lack the last number of a session, for example after a write with few acks, or after an
+// unknown one that was not stored.
 const endsSession = (error) => ['session_expired', 'number_too_early'].includes(error?.code);

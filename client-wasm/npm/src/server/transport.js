@@ -2,13 +2,9 @@
 //
 // Shape: a call is a series of *attempts*. `attempt` sends one to a node of the routes, and if that
 // is late also to a second one (a *hedge*). `deliver` puts each into a batch or a request, and
-// tells `Health` how it went. Requests can have further members: `mayHedge` and the callback
-// `onHedge`, a `kind` for their latency, an `item` for a batch, the `addresses` of their keys, and
-// a node to `stayAt`.
-// Invariant: a numbered write that was hedged is never made without its session, because it could
-// then count twice (`keys.js` explains both).
-// Source: docs/design/requests.md#retries; docs/design/requests.md#transports and
-// docs/design/requests.md#python-and-javascript.
+// tells `Health` how it went. Requests can have further members: `mayHedge`, a `kind` for their
+// latency, an `item` for a batch, the `addresses` of their keys, and a node to `stayAt`.
+// Source: docs/design/requests.md#retries, #transports and #python-and-javascript.
 
 import { ShoalError } from '../errors.js';
 import { Transport, VERDICTS } from '../http/transport.js';
@@ -40,27 +36,17 @@ export class ServerTransport extends Transport {
   async attempt(request, state, call) {
     const { route, failed } = state;
     const avoided = [...state.skipped, ...failed];
-    // With one URL there is no hedge, so the node may at once make the write without its session if
-    // the key is crowded.
-    const mayHedge = request.mayHedge && route.count > 1 && !state.isCrowded;
+    const mayHedge = request.mayHedge && route.count > 1;
 
-    // In a batch, another write could forbid the fallback that a crowded key needs. And large
-    // values that were too slow together would time out together again.
-    const sent = state.isCrowded || state.hasTimedOut ? alone(request) : request;
+    // Large values that were too slow together would time out together again.
+    const sent = state.hasTimedOut ? alone(request) : request;
     const node = route.chooseProbe(avoided, { mayHedge }) ?? route.choose(avoided, sent);
 
     const outcome = mayHedge
       ? await this.#hedge(sent, node, state, call)
       : await this.attemptAt(sent, node, state, call);
     state.hasTimedOut ||= outcome.error?.code === 'timeout';
-    if (outcome.error?.code !== 'crowded' || state.isCrowded) return outcome;
-
-    // The key takes the write only without its session. If the other attempt of a hedge may be
-    // stored, that could count twice, so the outcome stays unknown.
-    const repeatsHedgedWrite = request.parameters?.fallback === false;
-    if (repeatsHedgedWrite || (state.wasHedged && state.mayBeStored)) return outcome;
-    state.isCrowded = true;
-    return this.attempt(request, state, call);
+    return outcome;
   }
 
   async deliver(delivery, call) {
@@ -87,18 +73,10 @@ export class ServerTransport extends Transport {
   // Makes an attempt at a node, and at a second one if that is late. Resolves to one outcome.
   async #hedge(request, node, state, call) {
     const isWrite = request.repeat !== undefined;
-    const isNumbered = request.headers?.['shoal-session'] !== undefined;
-    const sent = isNumbered ? withoutFallback(request) : request;
     const plan = {
       node,
       kind: kindOf(request),
-      attemptAt: (target, part) => {
-        if (target !== node) {
-          state.wasHedged = true;
-          request.onHedge?.();
-        }
-        return this.attemptAt(sent, target, state, part);
-      },
+      attemptAt: (target, part) => this.attemptAt(request, target, state, part),
       secondNode: () => state.route.chooseSecond(node),
       // The other attempt of a write may be stored, unless the refusal holds for both.
       isDecisive: (error) => (isWrite ? VERDICTS.includes(error?.code) : isFinal(error)),
@@ -124,8 +102,4 @@ function isFinal(error) {
   return !error.retryable && error.code !== 'untrusted';
 }
 
-const withoutFallback = (request) => ({
-  ...request,
-  parameters: { ...request.parameters, fallback: false },
-});
 const alone = (request) => ({ ...request, item: undefined });

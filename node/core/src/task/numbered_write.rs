@@ -20,13 +20,13 @@
 //! Invariant: every node binds a number to the same dot, so a repeated write counts once unless its
 //! key is crowded.
 
+use shoal_protocol::access::{Right, Verdict};
 use shoal_protocol::causality::{Context, EncodedContext};
-use shoal_protocol::client::{
-    ClientResponse, DataRequest, Fallback, Get, KeyspaceSpec, Operate, Write,
-};
+use shoal_protocol::client::{ClientResponse, DataRequest, Get, KeyspaceSpec, Operate, Write};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Footprint, Numbered, Object, Operation};
 
+use super::transaction::key_action;
 use super::{Call, RequestResult, TaskContext};
 use crate::quorum::op::Op;
 use crate::quorum::write::target::{check_write, inherit_lifetime};
@@ -106,13 +106,8 @@ impl NumberedTask {
                     cx.respond(Err(error));
                 }
             }
-            // The key became crowded after the read. The client may have made other attempts.
-            (NumberedStage::InSession, Err(error))
-                if Fallback::after(&error, &self.operate.operation, true)
-                    == Some(Fallback::WithoutSession) =>
-            {
-                self.write(cx, None);
-            }
+            // The key became crowded after the read.
+            (NumberedStage::InSession, Err(RequestError::Crowded)) => self.write(cx, None),
             (NumberedStage::WithoutSession, Ok(ClientResponse::Written(written))) => {
                 cx.respond(Ok(ClientResponse::Written(written.without_session())));
             }
@@ -139,9 +134,11 @@ impl NumberedTask {
                     self.write(cx, bound);
                 }
             }
-            // The right `insert` creates a key, but cannot read it. Any other caller gets this
-            // error again, for the write.
-            Err(RequestError::Forbidden { .. }) if !self.is_exact => self.write(cx, None),
+            // The right `insert` creates a key, but cannot read it, so it writes without a session.
+            // Any other caller gets this error again, for the write.
+            Err(RequestError::Forbidden { .. }) if !self.is_exact || self.may_insert(cx) => {
+                self.write(cx, None);
+            }
             Err(error)
                 if error.is_retryable() && self.is_relaxed() && self.read_error.is_none() =>
             {
@@ -290,6 +287,14 @@ impl NumberedTask {
     /// Returns whether the operation has its effect only on content that the read shows.
     fn is_removal(&self) -> bool {
         self.operate.operation.removes_seen(self.spec.conflict())
+    }
+
+    /// Returns whether the caller has the right `insert` for the key, or may have it by a group.
+    fn may_insert(&self, cx: &TaskContext<'_>) -> bool {
+        let place = &self.operate.place;
+        cx.cluster.keyspaces.get(&place.keyspace).is_some_and(|info| {
+            cx.client.rights.decide(key_action(Right::Insert, info, place)) != Verdict::Forbidden
+        })
     }
 
     fn is_relaxed(&self) -> bool {

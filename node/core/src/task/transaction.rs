@@ -165,7 +165,7 @@ fn check_keys<'a>(
 }
 
 /// Returns the use of `right` on one key, for access control.
-fn key_action<'a>(right: Right, info: &'a KeyspaceInfo, place: &'a Place) -> Action<'a> {
+pub(super) fn key_action<'a>(right: Right, info: &'a KeyspaceInfo, place: &'a Place) -> Action<'a> {
     Action {
         right,
         keyspace: &info.name,

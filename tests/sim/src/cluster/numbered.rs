@@ -3,9 +3,10 @@
 //! Shape: each client has two writers. One changes a document of its own, and the other adds to a
 //! counter that all share. A writer repeats its write at random nodes, also while attempts are in
 //! flight, and now and then sends an acknowledged one again. At the end, each key must be as if
-//! every write had been sent once. Only a crowded counter may count a write for each attempt.
+//! every write had been sent once. The counter can be crowded, so its writers do as the client
+//! libraries: only an addition that no node may have is sent without its session, and only once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
@@ -40,7 +41,12 @@ struct NumberedWriter {
     /// The session, and its last number.
     session: Option<(SessionGrant, u32)>,
     writes: Vec<(SessionGrant, u32, Operation)>,
+    /// The number of writes that are acknowledged or `crowded_out`.
     acked_count: usize,
+    /// The writes that the key has refused as crowded, which are never repeated.
+    crowded_out: BTreeSet<usize>,
+    /// Those of them whose outcome is unknown.
+    unknown: BTreeSet<usize>,
     last_error: Option<RequestError>,
 }
 
@@ -69,6 +75,9 @@ impl NumberedClients {
         let is_late = writer.acked_count > 0 && world.dice.percent(20);
         let index = if is_late { world.dice.index(writer.acked_count) } else { writer.acked_count };
 
+        if writer.crowded_out.contains(&index) {
+            return;
+        }
         if index < writer.writes.len() {
             world.count("numbered repeats");
         } else {
@@ -92,17 +101,21 @@ impl NumberedClients {
         let (at, index) = self.attempts[&attempt];
         let writer = &mut self.writers[at];
         match outcome {
-            Outcome::Response(Ok(ClientResponse::Written(written)))
-                if index == writer.acked_count =>
-            {
-                world.count(if written.at_least_once {
-                    "numbered writes fallen back"
-                } else {
-                    "numbered writes"
-                });
-                writer.acked_count += 1;
-                // The key does not know this number, so it could refuse the next one.
-                writer.session.take_if(|_| written.at_least_once);
+            Outcome::Response(Ok(ClientResponse::Written(written))) => {
+                let is_current = index == writer.acked_count;
+                if writer.unknown.remove(&index) || is_current {
+                    world.count(if written.at_least_once {
+                        "numbered writes fallen back"
+                    } else {
+                        "numbered writes"
+                    });
+                }
+                writer.acked_count += usize::from(is_current);
+            }
+            Outcome::Response(Err(RequestError::Crowded)) if writer.is_shared => {
+                if index == writer.acked_count {
+                    self.crowd_out(world, at, index);
+                }
             }
             Outcome::Response(Err(
                 error @ (RequestError::NumberReused { .. } | RequestError::Crowded),
@@ -117,8 +130,24 @@ impl NumberedClients {
         }
     }
 
+    /// Ends an addition that a crowded key has refused. It goes on without its session, unless
+    /// another attempt may be stored.
+    fn crowd_out(&mut self, world: &mut World, at: usize, index: usize) {
+        let writer = &mut self.writers[at];
+        writer.acked_count += 1;
+        writer.crowded_out.insert(index);
+        writer.unknown.insert(index);
+        // The key does not know this number, so it could refuse the next one.
+        writer.session = None;
+
+        if self.attempts.values().filter(|write| **write == (at, index)).count() == 1 {
+            self.send(world, at, index);
+        }
+    }
+
     fn send(&mut self, world: &mut World, at: usize, index: usize) {
         let writer = &self.writers[at];
+        let is_exact = writer.is_shared && !writer.crowded_out.contains(&index);
         let (grant, number, operation) = writer.writes[index].clone();
         // A lost disk may take a weak write with it.
         let w = (!world.is_risky() && world.dice.percent(20)).then_some(1);
@@ -131,8 +160,7 @@ impl NumberedClients {
             quorum,
             level: None,
         });
-        let request =
-            ClientRequest::Data(DataRequest::Numbered { operate, number, is_exact: false });
+        let request = ClientRequest::Data(DataRequest::Numbered { operate, number, is_exact });
         let call = Box::new(ClientCall::new(world.dice.pick(&[400, 1_500, 4_000]), request));
 
         let attempt = FIRST_ATTEMPT + self.attempts.len() as u64;
@@ -185,6 +213,8 @@ impl NumberedWriter {
             session: None,
             writes: Vec::new(),
             acked_count: 0,
+            crowded_out: BTreeSet::new(),
+            unknown: BTreeSet::new(),
             last_error: None,
         }
     }
@@ -247,18 +277,15 @@ impl Sim {
             };
             let Some((_, got)) = self.read_patiently(get) else { return };
 
-            let NumberedClients { writers, attempts } = &self.numbered;
+            let writers = &self.numbered.writers;
             let writer = &writers[at];
             let object = Object::decode(&got.object).expect("nodes send canonical objects");
             let view = object.view(writer.spec.conflict(), WallTime(0));
             let is_right = if writer.is_shared {
                 let adders = || writers.iter().filter(|writer| writer.is_shared);
-                let least: usize = adders().map(|writer| writer.acked_count).sum();
-                let most = if adders().count() > self.scenario.limits.crowd_sessions_max {
-                    attempts.values().filter(|(at, _)| writers[*at].is_shared).count()
-                } else {
-                    adders().map(|writer| writer.writes.len()).sum()
-                };
+                let least: usize =
+                    adders().map(|writer| writer.acked_count - writer.unknown.len()).sum();
+                let most = adders().map(|writer| writer.writes.len()).sum();
                 let counted = if let View::Counter(counted) = view { counted } else { 0 };
                 usize::try_from(counted).is_ok_and(|counted| (least..=most).contains(&counted))
             } else {

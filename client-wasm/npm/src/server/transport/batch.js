@@ -170,7 +170,7 @@ class Batch {
 }
 
 // Returns a text that is equal for deliveries that can share a request. `fallback` is left out,
-// because gets ignore it, and a write that gets it without need is sent again after `crowded`.
+// because gets ignore it, and every write in a batch has it.
 function keyOf({ node, headers, request: { parameters } }) {
   let key = `${node} ${headers.authorization}`;
   for (const name in parameters) {
