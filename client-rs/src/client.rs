@@ -35,6 +35,7 @@ mod proposing;
 mod queues;
 mod routing;
 mod scan;
+mod sessions;
 mod shared_session;
 pub mod signing;
 mod spans;
@@ -177,8 +178,8 @@ impl Client {
     }
 
     /// Takes the session out of this client, to continue it in another process (see
-    /// [`StoredSession`] for the rules). This client gets a new session when it needs one. Returns
-    /// `None` if there is no session.
+    /// [`StoredSession`]). This client gets a new session when it needs one. Returns `None` if
+    /// there is no session.
     #[must_use]
     pub fn suspend(&self) -> Option<StoredSession> {
         self.engine.suspend()

@@ -48,7 +48,7 @@ use shoal_protocol::time::{Hlc, Now, WallTime};
 
 use ahead::Ahead;
 use chain::Chain;
-pub use stored::{StoredSession, StoredSessionError};
+pub use stored::{ReturnTicket, StoredSession, StoredSessionError};
 use totals::TotalsTable;
 
 /// A client's session.

@@ -8,7 +8,9 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{ClientHello, ClientResponse, DataRequest, PROTOCOL_VERSIONS};
-use shoal_protocol::client::{Got, KeyspaceInfo, Page, SessionGrant, Welcome, Written};
+use shoal_protocol::client::{
+    Got, KeyspaceInfo, Page, SessionClaim, SessionGrant, Welcome, Written,
+};
 use shoal_protocol::codec;
 use shoal_protocol::error::{RequestError, decode_response};
 use shoal_protocol::feature::Features;
@@ -48,14 +50,18 @@ impl Default for Conversation {
 impl Conversation {
     /// Returns the first bytes to send.
     #[must_use]
-    pub fn hello(session: Option<SessionGrant>, access_token: Option<String>) -> Bytes {
+    pub fn hello(
+        session: Option<(SessionGrant, SessionClaim)>,
+        access_token: Option<String>,
+    ) -> Bytes {
         let software = concat!("shoal-client-wasm/", env!("CARGO_PKG_VERSION")).to_owned();
         let hello = ClientHello {
             versions: PROTOCOL_VERSIONS,
-            session,
+            session: session.map(|(grant, _)| grant),
             access_token,
             software,
             features: Features::OWN,
+            claim: session.map_or(SessionClaim::InUse, |(_, claim)| claim),
         };
         frame(FrameKind::Hello, RequestId(0), |out| codec::encode_to(&hello, out))
     }
@@ -108,6 +114,7 @@ pub struct BrowserCall {
     pub deadline_ms: u32,
     pub request: BrowserRequest,
     pub expects_original_name: bool,
+    pub session: Option<SessionGrant>,
 }
 
 /// The requests that a browser sends, encoded like the `ClientRequest` of this name. The code for
@@ -180,6 +187,7 @@ mod tests {
             wall: WallTime(3),
             features: Features::OWN,
             region: String::new(),
+            ticket: Default::default(),
         }
     }
 

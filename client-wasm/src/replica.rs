@@ -31,7 +31,7 @@
 //! # Rare cases
 //!
 //! - `connection`: the session expires, or is lost.
-//! - `minting`: the browser's store is an older copy of itself.
+//! - `copies`: the browser's store was restored or cloned.
 //! - `documents`: a write must read its key from a node first.
 //! - `crowded`: a key has too many writers to record this session.
 //! - `dropped`: a keyspace is dropped.
@@ -54,6 +54,7 @@
 mod collections;
 mod combined;
 mod connection;
+mod copies;
 mod crowded;
 mod delivery;
 mod documents;
@@ -90,7 +91,6 @@ use held::Held;
 use journal::{Journal, Record};
 pub use journal::{StoredRecord, Table};
 use minting::Minter;
-pub use minting::Witness;
 use outbox::Outbox;
 pub use outbox::{EntryId, Failure};
 pub use pages::Blob;
@@ -115,9 +115,6 @@ pub struct Replica {
     journal: Journal,
     /// The timestamp of the last local write. The timestamps of other writers do not raise it.
     clock: Hlc,
-    /// The last entry in the store when the replica was loaded. A copy of the store may have the
-    /// entries up to this one, too.
-    loaded: EntryId,
 }
 
 /// Identifies one local write among those of all tabs. The store keeps it with the write, so that
@@ -149,8 +146,6 @@ pub enum Input {
     Committed,
     /// The commit failed and changed nothing. The replica tries again.
     CommitFailed,
-    /// The host could not perform `Effect::Keep`, and has deleted the previous witness.
-    NotKept,
     /// A node accepted the connection and granted this session.
     Connected(SessionGrant),
     /// A node has told its time. The replica corrects the browser's clock by it, also while it is
@@ -192,14 +187,13 @@ pub enum Effect {
     /// Write all records in one durable transaction. Response: `Committed` or `CommitFailed`; until
     /// then there is no other commit.
     Commit(Vec<StoredRecord>),
-    /// Store the witness (the session's last dot; see `minting`) outside of the database, in place
-    /// of the last one, before the next effect. Response: `NotKept` if that fails.
-    Keep(Witness),
     /// Send a request to the node. Response: `Response` or `Disconnected`.
     Send {
         /// The response comes with the same id.
         request: RequestId,
         body: DataRequest,
+        /// The session that has bound the write, if it is not that of the connection.
+        session: Option<SessionGrant>,
     },
     /// Subscribe to a collection. Response: `Rows`, `CaughtUp` and `WatchEnded`.
     Watch {
@@ -293,8 +287,8 @@ pub enum Outcome {
     Durable,
     /// A write quorum of nodes has acknowledged the write.
     Acked,
-    /// The same for a write to a crowded key. It counts more than once if an earlier attempt was
-    /// stored, too.
+    /// The same for a write to a crowded key. Unless it has an addition, it may have been applied
+    /// more than once.
     AckedAtLeastOnce,
     /// The write was given up. The outbox keeps it until the application discards it.
     GivenUp(Failure),
@@ -384,14 +378,10 @@ impl Replica {
             // From the browser's store.
             Input::Committed => self.committed(out),
             Input::CommitFailed => self.journal.failed(now.instant),
-            Input::NotKept => {
-                self.minter.forget_witness();
-                self.journal.note(Record::Identity);
-            }
 
             // From the connection.
             Input::Connected(grant) => self.connected(grant, out),
-            Input::SessionRefused => self.lose_session(EntryId::NONE, out),
+            Input::SessionRefused => self.session_refused(out),
             Input::Disconnected => self.disconnected(),
             Input::Response { request, response } => self.on_response(now, request, response, out),
             Input::Deferred(request) => self.delivery.defer(now.instant, request),

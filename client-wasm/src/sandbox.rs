@@ -19,7 +19,7 @@ use shoal_protocol::causality::{Context, ContextKey, ContextKeys, EncodedContext
 use shoal_protocol::client::{
     ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, Got, KeyspaceInfo,
     KeyspaceKind, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Page, Row, Scan, ScanScope,
-    SessionGrant, Welcome, Write, Written,
+    SessionClaim, SessionGrant, Welcome, Write, Written,
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
@@ -97,7 +97,8 @@ impl Sandbox {
             match frame.kind {
                 FrameKind::Hello => {
                     let Ok(hello) = codec::decode::<ClientHello>(&frame.body) else { return false };
-                    let session = hello.session.unwrap_or_else(|| self.grant(connection, wall));
+                    let in_use = hello.session.filter(|_| hello.claim == SessionClaim::InUse);
+                    let session = in_use.unwrap_or_else(|| self.grant(connection, wall));
                     let cluster = ClusterId(1);
                     let node = NodeId(1);
                     let welcome = Welcome {
@@ -108,6 +109,7 @@ impl Sandbox {
                         wall,
                         features: Features::OWN,
                         region: String::new(),
+                        ticket: Default::default(),
                     };
                     let Some(open) = self.connections.get_mut(&connection) else { return false };
                     open.session = Some(session);
@@ -460,8 +462,7 @@ mod tests {
                         self.tabs[tab].0.handle(NOW, Input::Committed, &mut out);
                         self.perform(tab, out);
                     }
-                    Action::Keep(_)
-                    | Action::HangUp(_)
+                    Action::HangUp(_)
                     | Action::Welcomed(_)
                     | Action::Changed(_)
                     | Action::PageChanged(_)
@@ -493,7 +494,7 @@ mod tests {
         let collection = Collection { keyspace: KeyspaceId(1), name: "list".into() };
         for index in 0..2 {
             let connection = rig.sandbox.open();
-            rig.tabs.push((Tab::load(Vec::new(), None, 1, &mut Vec::new()).unwrap(), connection));
+            rig.tabs.push((Tab::load(Vec::new(), 1).unwrap(), connection));
             rig.act(index, |tab, out| tab.opened(NOW, None, out));
             rig.act(index, |tab, out| tab.look_up(1, KeyspaceName::new("app").unwrap(), out));
             rig.act(index, |tab, out| {

@@ -23,11 +23,11 @@ use self::residency::Residency;
 use self::subscriptions::Subscription;
 pub use self::subscriptions::SubscriptionState;
 use crate::conversation::{BrowserCall, BrowserRequest, Conversation, KeyspaceQuery, NodeMessage};
+use crate::replica::WriteId;
 use crate::replica::{
     Collection, Effect, Input, LocalWrite, NodeTime, Outcome, Reading, Replica, ServerRows,
     StoreError, StoredRecord,
 };
-use crate::replica::{Witness, WriteId};
 
 /// The client of the leading tab, which acts for all tabs.
 #[derive(Debug)]
@@ -62,8 +62,6 @@ pub enum Action {
     /// Write all records in one durable transaction, then report `Input::Committed` or
     /// `Input::CommitFailed`.
     Commit(Vec<StoredRecord>),
-    /// Store the witness outside of the database before the next action.
-    Keep(Witness),
     /// Send these bytes to the node.
     Send(Bytes),
     /// Close the connection. If the node asked for that, its reason is given. Another connection
@@ -176,21 +174,8 @@ impl Tab {
     ///
     /// # Errors
     /// See `StoreError`.
-    pub fn load(
-        records: Vec<StoredRecord>,
-        witness: Option<Witness>,
-        seed: u64,
-        out: &mut Vec<Action>,
-    ) -> Result<Self, StoreError> {
-        // Only the witness is passed on: the first input commits the changed records, and no write
-        // waits for an outcome yet.
-        let mut effects = Vec::new();
-        let replica = Replica::load(records, witness, seed, &mut effects)?;
-        for effect in effects {
-            if let Effect::Keep(witness) = effect {
-                out.push(Action::Keep(witness));
-            }
-        }
+    pub fn load(records: Vec<StoredRecord>, seed: u64) -> Result<Self, StoreError> {
+        let replica = Replica::load(records, seed)?;
         Ok(Self {
             replica,
             conversation: None,
@@ -420,9 +405,9 @@ impl Tab {
         for effect in effects {
             match effect {
                 Effect::Commit(records) => out.push(Action::Commit(records)),
-                Effect::Keep(witness) => out.push(Action::Keep(witness)),
-                Effect::Send { request, body } => {
-                    self.send(request, BrowserRequest::Data(body), DEADLINE_MS, out);
+                Effect::Send { request, body, session } => {
+                    let call = self.call(request, BrowserRequest::Data(body), DEADLINE_MS);
+                    self.send(request, &BrowserCall { session, ..call }, out);
                 }
                 Effect::Watch { collection, cursor } => {
                     self.subscribe(now, collection, cursor, out)
@@ -483,24 +468,24 @@ impl Tab {
             DEADLINE_MS
         };
         self.in_flight.push((request, purpose));
-        self.send(request, body, deadline_ms, out);
+        let call = self.call(request, body, deadline_ms);
+        self.send(request, &call, out);
         Some(request)
     }
 
-    fn send(
-        &mut self,
-        request: RequestId,
-        body: BrowserRequest,
-        deadline_ms: u32,
-        out: &mut Vec<Action>,
-    ) {
+    /// Returns the message for a request in the session of the connection.
+    fn call(&mut self, request: RequestId, body: BrowserRequest, deadline_ms: u32) -> BrowserCall {
+        BrowserCall {
+            deadline_ms,
+            request: self.withhold(request, body),
+            expects_original_name: !self.replica.keyspaces().any(|info| info.is_renamed),
+            session: None,
+        }
+    }
+
+    fn send(&self, request: RequestId, call: &BrowserCall, out: &mut Vec<Action>) {
         if self.is_accepted {
-            let call = BrowserCall {
-                deadline_ms,
-                request: self.withhold(request, body),
-                expects_original_name: !self.replica.keyspaces().any(|info| info.is_renamed),
-            };
-            out.push(Action::Send(Conversation::request(request, &call)));
+            out.push(Action::Send(Conversation::request(request, call)));
         }
     }
 

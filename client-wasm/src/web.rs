@@ -15,7 +15,6 @@ use bytes::Bytes;
 use js_sys::{Array, Math, Uint8Array};
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout};
-use shoal_protocol::codec;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{
     Conflict, ContentType, DEPTH_MAX, Element, Object, Operation, OperationKind, Patch, Value,
@@ -47,28 +46,22 @@ extern "C" {
 #[derive(Debug)]
 pub struct Engine {
     tab: Tab,
-    /// The actions of loading, which the first event returns.
-    loading: Vec<Action>,
 }
 
 #[wasm_bindgen]
 impl Engine {
-    /// Continues with a store. `records` are arrays of table, key and value; `witness` is the
-    /// argument of the last `keep` action.
+    /// Continues with a store. `records` are arrays of table, key and value.
     ///
     /// # Errors
     /// The store is damaged, or has another format. The error code tells which.
     #[wasm_bindgen(constructor)]
-    pub fn new(records: Array, witness: Option<Uint8Array>) -> Result<Self, JsValue> {
+    pub fn new(records: Array) -> Result<Self, JsValue> {
         let records = (0..records.length())
             .map(|at| stored(&records.get(at).unchecked_into()))
             .collect::<Option<Vec<_>>>();
         let records = records.ok_or_else(|| failed("store_damaged", "unknown table"))?;
-        let witness = witness.and_then(|bytes| codec::decode(&bytes.to_vec()).ok());
-        let mut loading = Vec::new();
-        let tab =
-            Tab::load(records, witness, (Math::random() * 2f64.powi(53)) as u64, &mut loading);
-        tab.map(|tab| Self { tab, loading }).map_err(|error| {
+        let tab = Tab::load(records, (Math::random() * 2f64.powi(53)) as u64);
+        tab.map(|tab| Self { tab }).map_err(|error| {
             let code = match error {
                 StoreError::Newer { .. } => "store_newer",
                 StoreError::Older { .. } => "store_older",
@@ -97,12 +90,6 @@ impl Engine {
     pub fn committed(&mut self, is_done: bool) -> Array {
         let input = if is_done { Input::Committed } else { Input::CommitFailed };
         self.act(|tab, now, out| tab.handle(now, input, out))
-    }
-
-    /// Reports that the argument of `keep` could not be stored, and that no earlier one is left.
-    #[wasm_bindgen(js_name = notKept)]
-    pub fn not_kept(&mut self) -> Array {
-        self.act(|tab, now, out| tab.handle(now, Input::NotKept, out))
     }
 
     /// Reports that the time returned by `wait` has passed.
@@ -365,7 +352,7 @@ impl Engine {
     }
 
     fn act(&mut self, act: impl FnOnce(&mut Tab, Now, &mut Vec<Action>)) -> Array {
-        let mut actions = std::mem::take(&mut self.loading);
+        let mut actions = Vec::new();
         act(&mut self.tab, now(), &mut actions);
         let convert = |action: Action| {
             let regions = action.regions().to_vec();
@@ -387,7 +374,6 @@ impl Engine {
                 let records: Array = records.iter().map(record).collect();
                 array(&[text("commit"), records.into()])
             }
-            Action::Keep(witness) => array(&[text("keep"), bytes(&codec::encode(&witness))]),
             Action::Send(frame) => array(&[text("send"), bytes(&frame)]),
             Action::HangUp(None) => array(&[text("hangUp")]),
             Action::HangUp(Some(why)) => {

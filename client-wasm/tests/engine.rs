@@ -27,20 +27,17 @@ use wasm_bindgen_test::{wasm_bindgen_test, wasm_bindgen_test_configure};
 
 wasm_bindgen_test_configure!(run_in_browser);
 
-/// A page with its store, its witness and the frames that it sent.
+/// A page with its store and the frames that it sent.
 struct Page {
     engine: Engine,
     records: Vec<Array>,
-    witness: Option<Vec<u8>>,
     sent: Vec<Frame>,
 }
 
 impl Page {
-    fn open(records: Vec<Array>, witness: Option<Vec<u8>>) -> Self {
-        let bytes = witness.as_deref().map(Uint8Array::from);
-        let engine =
-            Engine::new(records.iter().collect(), bytes).expect("a store that an engine wrote");
-        Self { engine, records, witness, sent: Vec::new() }
+    fn open(records: Vec<Array>) -> Self {
+        let engine = Engine::new(records.iter().collect()).expect("a store that an engine wrote");
+        Self { engine, records, sent: Vec::new() }
     }
 
     /// Performs actions as `npm/src/replica/leader.js` does.
@@ -54,7 +51,6 @@ impl Page {
                     let next = self.engine.committed(true);
                     self.perform(next);
                 }
-                "keep" => self.witness = Some(Uint8Array::new(&action.get(1)).to_vec()),
                 "send" => {
                     let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
                     frames.buffer().extend_from_slice(&Uint8Array::new(&action.get(1)).to_vec());
@@ -85,11 +81,10 @@ impl Page {
         let actions = self.engine.opened(JsValue::UNDEFINED);
         self.perform(actions);
         let hello: ClientHello = codec::decode(&self.sent.remove(0).body).unwrap();
-        let session = hello.session.unwrap_or(SessionGrant {
-            actor: Actor::session(u16::MAX, 1),
-            mac: [1; 16],
-            lag_days: 0,
-        });
+        // A page that has loaded a store gets the next session.
+        let actor =
+            hello.session.map_or(Actor::session(u16::MAX, 1), |last| Actor(last.actor.0 + 1));
+        let session = SessionGrant { actor, mac: [1; 16], lag_days: 0 };
         let welcome = Welcome {
             version: 1,
             cluster: ClusterId(1),
@@ -98,6 +93,7 @@ impl Page {
             wall: WallTime(3),
             features: Features::OWN,
             region: String::new(),
+            ticket: Default::default(),
         };
         self.hear(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome, out));
         hello.session
@@ -119,7 +115,7 @@ impl Page {
 
 /// Returns a page that knows the keyspace `app`.
 fn page() -> Page {
-    let mut page = Page::open(Vec::new(), None);
+    let mut page = Page::open(Vec::new());
     assert_eq!(page.connect(), None);
     let actions = page.engine.look_up(7.0, texts(&["app"])).unwrap();
     page.perform(actions);
@@ -158,29 +154,24 @@ fn a_write_from_javascript_reaches_the_node_with_its_place() {
 }
 
 #[wasm_bindgen_test]
-fn a_loaded_store_continues_its_session_and_sends_the_same_bytes() {
+fn a_loaded_store_reads_the_key_of_a_bound_write_and_sends_the_same_bytes() {
     let mut first = page();
     first.add("milk", "1");
     let (_, ClientRequest::Data(DataRequest::Write(mut sent))) = first.request() else {
         panic!("no write")
     };
-    let mut second = Page::open(first.records, first.witness);
+    let mut second = Page::open(first.records);
     assert_eq!(second.engine.pending(), 1);
     assert!(second.connect().is_some());
+    let (read, ClientRequest::Data(DataRequest::Get(_))) = second.request() else {
+        panic!("no read")
+    };
+    let refusal: Result<ClientResponse, RequestError> =
+        Err(RequestError::BadRequest { reason: "the page goes on without the read".into() });
+    second.hear(FrameKind::Response, read, |out| codec::encode_to(&refusal, out));
     // A repetition is ordered by its date, because other values may be newer by now.
     sent.must_win = false;
     assert_eq!(second.request().1, ClientRequest::Data(DataRequest::Write(sent)));
-}
-
-#[wasm_bindgen_test]
-fn a_store_without_its_witness_begins_a_new_session_and_gives_up_the_sent_writes() {
-    let mut first = page();
-    first.add("milk", "1");
-    // From now on the store records that there is a witness.
-    first.add("eggs", "1");
-    let mut second = Page::open(first.records, None);
-    assert_eq!((second.engine.pending(), second.connect()), (0, None));
-    assert!(text(&second.engine.rejected().get(0)).contains(r#""code":"uncertain""#));
 }
 
 #[wasm_bindgen_test]
@@ -189,7 +180,7 @@ fn damaged_stores_and_unknown_operations_have_error_codes() {
         let bytes = |bytes: &[u8]| JsValue::from(Uint8Array::from(bytes));
         Array::of3(&table.into(), &bytes(&codec::encode(&"Format")), &bytes(value))
     };
-    let open = |record: Array| Engine::new(Array::of1(&record), None).map(drop).map_err(code);
+    let open = |record: Array| Engine::new(Array::of1(&record)).map(drop).map_err(code);
     assert_eq!(open(record("meta", &[10])), Ok(()));
     assert_eq!(open(record("meta", &[4])), Err("store_older".into()));
     assert_eq!(open(record("meta", &[99])), Err("store_newer".into()));

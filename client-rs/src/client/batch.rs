@@ -387,10 +387,12 @@ impl Batch {
     ) -> Result<Vec<usize>, Error> {
         let engine = &self.client.engine;
         let deadline = engine.deadline(self.deadline);
-        let session = engine.session(deadline).await?;
+        let main = engine.session(deadline).await?;
         if engine.settings.sessionless {
-            return self.send_sessionless(left, operate, &session, verdicts).await;
+            return self.send_sessionless(left, operate, &main, verdicts).await;
         }
+        // A request has one session: that of its first operation.
+        let session = self.session_of_first(left, deadline).await?;
 
         // Bind as many operations as fit into one request. None overtakes a postponed one of its
         // key.
@@ -404,7 +406,10 @@ impl Batch {
             let its_bytes = self.items[*at].bytes_count();
             let is_full =
                 sent.len() == BATCH_COUNT_MAX || !sent.is_empty() && bytes + its_bytes > BYTES_MAX;
-            if is_full || postponed.contains(&&self.items[*at].key.place) {
+            if is_full
+                || postponed.contains(&&self.items[*at].key.place)
+                || !self.is_for_session(*at, &session, &main)
+            {
                 later.push(*at);
                 continue;
             }
@@ -419,11 +424,7 @@ impl Batch {
                     sent.push(*at);
                     open.push(bound);
                 }
-                Err(BindError::EarlierOpen) => later.push(*at),
-                Err(BindError::SessionOver) => {
-                    engine.drop_session(&session);
-                    later.push(*at);
-                }
+                Err(BindError::EarlierOpen | BindError::SessionOver) => later.push(*at),
                 Err(BindError::Refused(error)) => verdicts[*at] = Some(Err(error.into())),
                 Err(BindError::Invalid { reason }) => {
                     verdicts[*at] = Some(Err(RequestError::BadRequest { reason }.into()));
@@ -475,6 +476,33 @@ impl Batch {
             crowded = self.send_sessionless(&crowded, fallback, &session, verdicts).await?;
         }
         Ok(later)
+    }
+
+    /// Returns the session that binds the first of these operations.
+    async fn session_of_first(
+        &self,
+        left: &[usize],
+        deadline: Instant,
+    ) -> Result<Arc<SharedSession>, Error> {
+        let engine = &self.client.engine;
+        match left.first().map(|at| &self.items[*at]) {
+            Some(Item { key, operation: Some(operation), .. }) => {
+                engine.session_for(key, operation, deadline).await
+            }
+            Some(_) | None => engine.session(deadline).await,
+        }
+    }
+
+    /// Returns whether `session` is the one that binds an operation.
+    fn is_for_session(
+        &self,
+        at: usize,
+        session: &Arc<SharedSession>,
+        main: &Arc<SharedSession>,
+    ) -> bool {
+        let Item { key, operation: Some(operation), .. } = &self.items[at] else { return true };
+        let chosen = self.client.engine.choose_session(Arc::clone(main), key, operation);
+        chosen.is_some_and(|chosen| Arc::ptr_eq(&chosen, session))
     }
 
     /// Sends one operation in a request of its own, after the earlier ones on its key were closed.

@@ -12,7 +12,6 @@ use super::Client;
 use super::engine::{Engine, Settings};
 use super::own_writes::OwnWrites;
 use super::queues::CounterQueues;
-use super::shared_session::SharedSession;
 use super::sticky_keys::StickyKeys;
 use super::versioned::LocalTurns;
 use crate::error::Error;
@@ -108,7 +107,9 @@ impl Builder {
         Self { deadline, ..self }
     }
 
-    /// Continues a session that another process has suspended.
+    /// Continues a session that another process has suspended. The client takes a new session
+    /// instead if a copy of this one was continued already, or if the node at which it began has
+    /// restarted or does not respond.
     #[must_use]
     pub fn session(self, session: StoredSession) -> Self {
         Self { session: Some(session), ..self }
@@ -254,14 +255,13 @@ impl Builder {
             keyspaces: Mutex::default(),
             // A client that restores is given the keys that another one has looked up.
             expects_original_names: (!self.restoring).into(),
-            session: Mutex::new(
-                self.session.map(|stored| Arc::new(SharedSession::new(stored.resume()))),
-            ),
+            session: Mutex::default(),
+            spare_sessions: Mutex::default(),
             counter_queues: CounterQueues::default(),
             renewing: tokio::sync::Mutex::default(),
         };
         *engine.pool.regions() = self.regions;
-        engine.reach().await?;
+        engine.reach(self.session).await?;
         Ok(Client { engine: Arc::new(engine) })
     }
 }

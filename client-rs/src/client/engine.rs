@@ -1,5 +1,5 @@
-//! The engine: it carries a request from its first attempt to its response, and keeps the session
-//! that all requests share.
+//! The engine: it carries a request from its first attempt to its response. It also has the state
+//! that all requests share, such as the `sessions`.
 //!
 //! Most requests succeed in `first_attempt`, and never get here. For the others, `reply_retried`
 //! chooses the nodes, and `drive_after` is the loop that starts attempts and waits for them. A
@@ -31,13 +31,14 @@ use super::first_attempt::FirstAttempt;
 use super::known_keyspace::KnownKeyspace;
 use super::own_writes::OwnWrites;
 use super::queues::CounterQueues;
+use super::sessions::SpareSession;
 use super::shared_session::SharedSession;
 use super::spans::TARGET;
 use super::sticky_keys::StickyKeys;
 use super::versioned::LocalTurns;
 use crate::error::Error;
 use crate::retry::{Attempts, End, GiveUp, Repeat, RetryBudget, Step, UsualLatency};
-use crate::session::{BoundOperation, Session, StoredSession};
+use crate::session::BoundOperation;
 use crate::slots::SequenceSlots;
 use crate::transport::{Candidates, Clock, DialError, Pool, RouteTable, Target, locked};
 
@@ -59,7 +60,9 @@ pub(crate) struct Engine {
     pub(super) keyspaces: Mutex<BTreeMap<KeyspaceName, Arc<KnownKeyspace>>>,
     /// See [`ClientCall::expects_original_name`].
     pub(super) expects_original_names: AtomicBool,
+    /// The main session.
     pub(super) session: Mutex<Option<Arc<SharedSession>>>,
+    pub(super) spare_sessions: Mutex<Vec<SpareSession>>,
     pub(super) counter_queues: CounterQueues,
     pub(super) slots: SequenceSlots,
     pub(super) turns: LocalTurns,
@@ -197,71 +200,6 @@ impl Engine {
     /// Returns the deadline of a request that starts now.
     pub(super) fn deadline(&self, requested: Option<Duration>) -> Instant {
         self.clock.instant() + requested.unwrap_or(self.settings.deadline)
-    }
-
-    /// Connects to any node. Replaces the session if the cluster does not accept it any more.
-    pub(super) async fn reach(&self) -> Result<(), Error> {
-        let deadline = self.deadline(None);
-        let session = self.session(deadline).await?;
-        let grant = session.grant();
-        let candidates = self.any_nodes();
-        let attempts = self.attempts(Repeat::Reads, deadline, &candidates);
-        let open = |target: Arc<Target>, _| async move {
-            self.pool.connection(&target, grant).await.map(drop)
-        };
-        match self
-            .drive(attempts, &candidates.targets, open)
-            .await
-            .map_err(|failure| failure.into_error(None))
-        {
-            Err(Error::Request(RequestError::SessionExpired)) => {
-                self.drop_session(&session);
-                self.session(deadline).await.map(drop)
-            }
-            verdict => verdict.map(drop),
-        }
-    }
-
-    /// Returns the session for new operations. Requests a new one if the current one is over.
-    pub(super) async fn session(&self, deadline: Instant) -> Result<Arc<SharedSession>, Error> {
-        match self.live_session() {
-            Some(session) => Ok(session),
-            // Boxed, because every request would otherwise copy the size of this future.
-            None => Box::pin(self.renew_session(deadline)).await,
-        }
-    }
-
-    fn live_session(&self) -> Option<Arc<SharedSession>> {
-        locked(&self.session).clone().filter(|session| !session.is_over(&self.clock))
-    }
-
-    async fn renew_session(&self, deadline: Instant) -> Result<Arc<SharedSession>, Error> {
-        let renewing = timeout_at(self.clock.host(deadline), self.renewing.lock()).await;
-        let _renewing = renewing.map_err(|_| Error::Timeout)?;
-        if let Some(session) = self.live_session() {
-            return Ok(session);
-        }
-        let candidates = self.any_nodes();
-        let attempts = self.attempts(Repeat::Reads, deadline, &candidates);
-        let greet = |target: Arc<Target>, _| async move { self.pool.fresh_session(&target).await };
-        let granted = self.drive(attempts, &candidates.targets, greet).await;
-        let grant = granted.map_err(|failure| failure.into_error(None))?.response;
-        let session = Arc::new(SharedSession::new(Session::new(grant)));
-        *locked(&self.session) = Some(Arc::clone(&session));
-        self.pool.keep_only(grant.actor);
-        Ok(session)
-    }
-
-    /// Drops `session`, because a node does not accept it any more.
-    pub(super) fn drop_session(&self, session: &Arc<SharedSession>) {
-        let mut current = locked(&self.session);
-        if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, session)) {
-            *current = None;
-        }
-    }
-
-    pub(super) fn suspend(&self) -> Option<StoredSession> {
-        locked(&self.session).take()?.suspend()
     }
 
     /// Sends a request over connections of `grant`'s session until there is a response or no
@@ -613,6 +551,7 @@ impl Engine {
             deadline_ms: self.deadline_ms(deadline),
             request,
             expects_original_name: self.expects_original_names.load(Ordering::Relaxed),
+            session: None,
         }
     }
 

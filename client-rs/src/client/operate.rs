@@ -231,16 +231,13 @@ impl Engine {
         deadline: Instant,
         must_win: bool,
     ) -> Result<Written, Error> {
-        let session = self.session(deadline).await?;
+        let session = self.session_for(key, intent.operation, deadline).await?;
         let region = || self.region_for(&key.info);
         // Bind the operation. If this future is dropped, `open` still gives the session a verdict.
         let mut open =
             match session.bind(&self.clock, self.clock.host(deadline), intent, region).await {
                 Ok(open) => open,
-                Err(BindFailure::SessionOver) => {
-                    self.drop_session(&session);
-                    return Err(RequestError::SessionExpired.into());
-                }
+                Err(BindFailure::SessionOver) => return Err(RequestError::SessionExpired.into()),
                 Err(BindFailure::Error(error)) => return Err(error),
             };
 

@@ -9,13 +9,15 @@ use std::sync::{Arc, Mutex};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::SessionGrant;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Object, Operation};
 use shoal_protocol::time::Hlc;
 use tokio::sync::Notify;
 use tokio::time::{Instant as HostInstant, timeout_at};
 
 use crate::error::Error;
-use crate::session::{BindError, BoundOperation, Intent, Session, StoredSession, Verdict};
+use crate::session::{
+    BindError, BoundOperation, Intent, ReturnTicket, Session, StoredSession, Verdict,
+};
 use crate::transport::{Clock, locked};
 
 #[derive(Debug)]
@@ -24,11 +26,13 @@ pub(super) struct SharedSession {
     /// `None` once the session was suspended.
     core: Mutex<Option<Session>>,
     decided: Notify,
+    ticket: ReturnTicket,
 }
 
 impl SharedSession {
-    pub(super) fn new(session: Session) -> Self {
-        Self { grant: session.grant(), core: Mutex::new(Some(session)), decided: Notify::new() }
+    pub(super) fn new(session: Session, ticket: ReturnTicket) -> Self {
+        let grant = session.grant();
+        Self { grant, core: Mutex::new(Some(session)), decided: Notify::new(), ticket }
     }
 
     pub(super) const fn grant(&self) -> SessionGrant {
@@ -41,7 +45,16 @@ impl SharedSession {
     }
 
     pub(super) fn suspend(&self) -> Option<StoredSession> {
-        locked(&self.core).take().map(Session::suspend)
+        let session = locked(&self.core).take()?;
+        Some(session.suspend().with_ticket(self.ticket.clone()))
+    }
+
+    /// See `Session::can_add`.
+    pub(super) fn can_add(&self, place: &Place, operation: &Operation, region: &str) -> bool {
+        locked(&self.core).as_mut().is_some_and(|session| {
+            session.set_region(region);
+            session.can_add(place, operation)
+        })
     }
 
     pub(super) fn observe(&self, clock: &Clock, place: &Place, object: &Object) {
@@ -110,7 +123,7 @@ impl SharedSession {
 
 /// Why an operation could not be bound.
 pub(super) enum BindFailure {
-    /// The session is over; use another one.
+    /// The session cannot bind the operation; use another one.
     SessionOver,
     /// The caller's error.
     Error(Error),

@@ -12,6 +12,7 @@ mod nearest;
 mod patches;
 mod queues;
 mod regions;
+mod sessions;
 mod spans;
 mod transactions;
 mod user_types;
@@ -372,12 +373,24 @@ async fn a_write_that_a_crowded_key_refuses_is_sent_without_the_session_and_says
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_addition_that_may_be_stored_is_not_sent_without_its_session() {
+    let cluster = FakeCluster::start(1);
+    let counter = counter(&connect(&cluster).await).await;
+    cluster.script("a", &[Act::ApplyThenDrop, CROWDED]);
+    assert_eq!(counter.add(1).await.unwrap_err().code(), "unknown");
+    assert!(
+        cluster.log().iter().all(|(_, request)| matches!(request, Data(DataRequest::Write(_))))
+    );
+    assert_eq!(counter.read().await.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_that_may_be_stored_is_not_reported_as_refused_after_it_fell_back() {
     let cluster = FakeCluster::start(1);
     let client = connect(&cluster).await;
-    let counter = counter(&client).await;
+    let key = client.keyspace("cache").await.unwrap().key("k").unwrap();
     cluster.script("a", &[Act::ApplyThenDrop, CROWDED, DISK_FULL]);
-    let error = counter.add(1).await.unwrap_err();
+    let error = key.operate(Operation::Enable).await.unwrap_err();
     assert_eq!(error.code(), "unknown");
 
     assert!(!client.repeat(error.operation().unwrap()).await.unwrap().at_least_once);
@@ -390,7 +403,7 @@ async fn a_refusal_in_a_batch_is_not_final_after_an_attempt_that_may_be_stored()
     let client = connect(&cluster).await;
     let key = client.keyspace("app").await.unwrap().collection("c").unwrap().key("k").unwrap();
     let refusal = Act::SayForItem(RequestError::Crowded);
-    cluster.script("a", &[Act::ApplyThenDrop, refusal, DISK_FULL]);
+    cluster.script("a", &[Act::ApplyThenDrop, refusal]);
     let mut batch = client.batch();
     batch.operate(&key, Operation::CounterAdd { by: 1 });
     assert_eq!(batch.send().await.unwrap()[0].as_ref().unwrap_err().code(), "unknown");

@@ -51,16 +51,26 @@ impl Session {
         Ok(CounterPlan { is_counting, added, totals })
     }
 
-    /// Returns the running totals of a counter after adding `by`.
-    fn total_after(&self, place: &Place, path: &Path, by: i64) -> Result<Totals, BindError> {
-        // In each of these cases a new session helps, because its totals begin at zero.
+    /// Returns whether this session can make the additions of an operation, now or after the open
+    /// counter operation on its key. If not, another session can, because its totals begin at zero.
+    #[must_use]
+    pub fn can_add(&self, place: &Place, operation: &Operation) -> bool {
+        self.counting.contains(place)
+            || operation.additions().iter().all(|(path, _)| self.can_add_at(place, path))
+    }
+
+    fn can_add_at(&self, place: &Place, path: &Path) -> bool {
         let running = self.totals.of(place, path);
         let has_moved = running.region != 0 && running.region != self.region;
-        if running.patch.is_some() || has_moved || !self.totals.has_capacity(place, path) {
+        running.patch.is_none() && !has_moved && self.totals.has_capacity(place, path)
+    }
+
+    /// Returns the running totals of a counter after adding `by`.
+    fn total_after(&self, place: &Place, path: &Path, by: i64) -> Result<Totals, BindError> {
+        if !self.can_add_at(place, path) {
             return Err(BindError::SessionOver);
         }
-
-        running.totals.plus(by).ok_or_else(|| BindError::Invalid {
+        self.totals.of(place, path).totals.plus(by).ok_or_else(|| BindError::Invalid {
             reason: "the running total of the counter exceeds 2^64".into(),
         })
     }

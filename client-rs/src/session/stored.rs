@@ -1,18 +1,17 @@
 //! A stored session: the command line keeps it in a file between two processes, the browser client
 //! in its database.
 //!
-//! Rule: only one process may use a stored session at a time. It must remove the session from the
-//! store before the first operation, and store the new state at the end. If the process dies in
-//! between, there is no stored session, and the next process requests a new one. So no dot is used
-//! twice and no total is lost.
+//! A stored session can be copied, or be replaced by an older copy, and only one copy may bind
+//! further operations. Otherwise dots would be used twice, and totals would fall. So a client
+//! stores a ticket with its session, which a node redeems once (`SessionClaim`). Any other copy
+//! gets a new session.
 //! Shape: a version byte, then MessagePack.
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::SessionGrant;
+use shoal_protocol::client::{SessionGrant, SessionTicket};
 use shoal_protocol::codec;
 use shoal_protocol::object::Path;
-use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Hlc;
 
 use super::ahead::Ahead;
@@ -20,7 +19,8 @@ use super::chain::{Chain, StoredChain};
 use super::totals::{Running, TotalsTable};
 use super::{Open, Session};
 
-/// A suspended session.
+/// A suspended session. It is safe to copy: of the clients that are given the same one, at most one
+/// continues it, and the others get new sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredSession {
     grant: SessionGrant,
@@ -31,6 +31,18 @@ pub struct StoredSession {
     open: Vec<(u64, Open)>,
     ahead: Ahead,
     chain: StoredChain,
+    /// Without a ticket, no client continues the session.
+    #[serde(default)]
+    ticket: Option<ReturnTicket>,
+}
+
+/// The ticket with which a suspended session is continued, and where.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReturnTicket {
+    /// The address of the node that has issued it, as `host:port`.
+    pub address: String,
+    /// The ticket from that node's welcome.
+    pub ticket: SessionTicket,
 }
 
 /// The bytes are not a stored session. Use a new session.
@@ -50,20 +62,42 @@ impl StoredSession {
             open: session.open.into_iter().collect(),
             ahead: session.ahead,
             chain: session.chain.into_stored(),
+            ticket: None,
         }
     }
 
-    /// Returns the session with its open operations. Only for a caller that stored all bound
-    /// operations as well and continues to send them.
+    /// Adds the ticket. No other state of the session may be stored with the same one.
     #[must_use]
-    pub fn reopen(mut self) -> Session {
-        let open: SortedMap<u64, Open> = std::mem::take(&mut self.open).into_iter().collect();
-        let counting =
-            open.values().filter(|open| open.counting).map(|open| open.place.clone()).collect();
-        Session { open, counting, ..self.resume() }
+    pub fn with_ticket(self, ticket: ReturnTicket) -> Self {
+        Self { ticket: Some(ticket), ..self }
     }
 
-    /// Returns the session. The verdict of open operations is unknown.
+    /// Returns the ticket to present with the session.
+    #[must_use]
+    pub const fn ticket(&self) -> Option<&ReturnTicket> {
+        self.ticket.as_ref()
+    }
+
+    /// Returns the session's id and the proof that a node granted it.
+    #[must_use]
+    pub const fn grant(&self) -> SessionGrant {
+        self.grant
+    }
+
+    /// Returns the number of its latest dot; 0 before the first.
+    #[must_use]
+    pub const fn last_dot(&self) -> u64 {
+        self.last_dot
+    }
+
+    /// Returns the session that a node has `granted` for the ticket: this one, or a new one.
+    #[must_use]
+    pub fn resume_as(self, granted: SessionGrant) -> Session {
+        if granted == self.grant { self.resume() } else { Session::new(granted) }
+    }
+
+    /// Returns the session without asking a node. Only for one that has never left this process,
+    /// because a copy would use the same dots. The verdict of open operations is unknown.
     #[must_use]
     pub fn resume(self) -> Session {
         Session {

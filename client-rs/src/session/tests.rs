@@ -314,16 +314,6 @@ fn a_stored_session_continues_where_it_stopped() {
     assert!(StoredSession::decode(&[&[bytes[0] + 1], &bytes[1..]].concat()).is_err());
 }
 
-#[test]
-fn a_reopened_session_still_waits_for_open_verdicts() {
-    let mut session = session();
-    let first = blind(&mut session, &place(1), &add(5)).unwrap();
-    let mut session = StoredSession::decode(&session.suspend().encode()).unwrap().reopen();
-    assert_eq!(blind(&mut session, &place(1), &add(1)), Err(BindError::EarlierOpen));
-    assert_eq!(session.verdict(first.dot, Verdict::Refused), Verdict::Refused);
-    assert_eq!(count(&delta(&blind(&mut session, &place(1), &add(1)).unwrap())), 1);
-}
-
 /// One step of a history, on one of two keys.
 #[derive(Clone, Debug)]
 enum Move {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 use shoal_protocol::client::{
-    ClientCall, ClientHello, ClientResponse, PROTOCOL_VERSIONS, SessionGrant,
+    ClientCall, ClientHello, ClientResponse, PROTOCOL_VERSIONS, SessionClaim, SessionGrant, Welcome,
 };
 use shoal_protocol::distance::Distance;
 use shoal_protocol::error::RequestError;
@@ -189,7 +189,7 @@ impl Pool {
             drop(slot.dialing.lock().await);
             return slot.live().ok_or(End::NotSent);
         };
-        let connection = Arc::new(self.open(target, Some(grant)).await?);
+        let connection = Arc::new(self.open(target, Some((grant, SessionClaim::InUse))).await?);
         *locked(&slot.current) = Some(Arc::clone(&connection));
         Ok(connection)
     }
@@ -220,23 +220,27 @@ impl Pool {
         }
     }
 
-    /// Opens a connection with a new session, which the node grants.
-    pub(crate) async fn fresh_session(&self, target: &Target) -> Result<SessionGrant, End> {
-        let connection = self.open(target, None).await?;
-        let grant = connection.welcome().session;
+    /// Opens a connection with the session that the node chooses: a new one, or the one in `claim`.
+    pub(crate) async fn greet(
+        &self,
+        target: &Target,
+        claim: Option<(SessionGrant, SessionClaim)>,
+    ) -> Result<Welcome, End> {
+        let connection = self.open(target, claim).await?;
+        let welcome = connection.welcome().clone();
         let slot = Slot { current: Mutex::new(Some(Arc::new(connection))), ..Slot::default() };
         locked(&self.nodes)
             .entry(target.name().into())
             .or_default()
             .slots
-            .insert(grant.actor, Arc::new(slot));
-        Ok(grant)
+            .insert(welcome.session.actor, Arc::new(slot));
+        Ok(welcome)
     }
 
-    /// Drops the connections of all other sessions; running requests still finish.
-    pub(crate) fn keep_only(&self, actor: Actor) {
+    /// Drops the connections of the sessions that are not kept; running requests still finish.
+    pub(crate) fn retain_sessions(&self, is_kept: impl Fn(Actor) -> bool) {
         for node in locked(&self.nodes).values_mut() {
-            node.slots.retain(|of, _| *of == actor);
+            node.slots.retain(|of, _| is_kept(*of));
         }
     }
 
@@ -363,7 +367,7 @@ impl Pool {
     async fn open(
         &self,
         target: &Target,
-        session: Option<SessionGrant>,
+        session: Option<(SessionGrant, SessionClaim)>,
     ) -> Result<Connection, End> {
         if self.is_closed() {
             // A final refusal ends the attempts. `Failure` reports it as `closed`.
@@ -383,15 +387,16 @@ impl Pool {
     async fn open_with(
         &self,
         target: &Target,
-        session: Option<SessionGrant>,
+        session: Option<(SessionGrant, SessionClaim)>,
         token: &Token,
     ) -> Result<Connection, End> {
         let hello = ClientHello {
             versions: PROTOCOL_VERSIONS,
-            session,
+            session: session.map(|(grant, _)| grant),
             access_token: token.text.clone(),
             software: self.hello_fields.software.clone(),
             features: Features::OWN,
+            claim: session.map_or(SessionClaim::InUse, |(_, claim)| claim),
         };
 
         for address in &target.addresses {

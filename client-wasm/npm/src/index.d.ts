@@ -887,9 +887,9 @@ export interface Write extends Promise<void> {
 /** The result of a write that nodes have acknowledged. */
 export interface Acked {
   /**
-   * Whether the key is crowded, so that the write was made without this browser's session. It then
-   * counts more than once if it was sent again after a lost response. Otherwise it counts exactly
-   * once.
+   * Whether the key is crowded, so that the write was made without this browser's session. It may
+   * then have been applied again after a lost response. An addition to a number never is: it is
+   * given up as `uncertain` instead.
    */
   readonly atLeastOnce: boolean;
 }

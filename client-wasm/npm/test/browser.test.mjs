@@ -2,6 +2,7 @@
 // browser stores.
 
 import assert from 'node:assert/strict';
+import { cpSync } from 'node:fs';
 import { test } from 'node:test';
 import { NODES, open, site, tab, until } from './cluster.mjs';
 
@@ -44,6 +45,31 @@ test('two devices that change every type at the same time, offline, become equal
   await page.evaluate(() => list.register('note').resolve((notes) => notes.sort().join(' and ')));
   await until(second, () => list.register('note').siblings, ['a and b']);
   assert.equal(await cluster.run(['counter', 'get', 'app/list/count']), '4');
+});
+
+test('a restored profile loses no new write, and repeats none that its original has sent', async () => {
+  const original = await device();
+  const first = await tab(original, cluster.url(0));
+  await first.evaluate(() => list.counter('votes').add(1).acked);
+  NODES.forEach(pull);
+  await until(first, () => shoal.status.state === 'online', false);
+  await first.evaluate(() => list.counter('unsent').add(5));
+  await original.close();
+  NODES.forEach(plug);
+  const backup = `${original.directory}-backup`;
+  cpSync(original.directory, backup, { recursive: true, verbatimSymlinks: true });
+
+  const continued = await device(original.directory);
+  const second = await tab(continued, cluster.url(0));
+  await second.evaluate(() => list.counter('votes').add(50).acked);
+  await second.evaluate(() => shoal.synced());
+  await continued.close();
+
+  const restored = await tab(await device(backup), cluster.url(0));
+  await restored.evaluate(() => list.counter('votes').add(3).acked);
+  await until(restored, () => shoal.outbox.rejected.map(({ code }) => code), ['uncertain']);
+  assert.equal(await cluster.run(['counter', 'get', 'app/list/votes']), '54');
+  assert.equal(await cluster.run(['counter', 'get', 'app/list/unsent']), '5');
 });
 
 test('a write over a storage quota is kept and explained, lets a delete pass, and arrives when there is room', async () => {

@@ -146,14 +146,7 @@ impl Replica {
         for Row { key, object, context: proof, .. } in rows {
             // An unreadable row is skipped. Otherwise it would end the subscription again and
             // again.
-            let (Ok(context), Some(proof)) = (Object::context_in(&object), proof) else { continue };
-
-            // A copy of this replica has used the same session. All writes up to the last one in
-            // the loaded store may have been sent by both.
-            if self.minter.is_used_by_copy(&context) {
-                self.lose_session(self.loaded, out);
-                self.reconnect(out);
-            }
+            let (Ok(_), Some(proof)) = (Object::context_in(&object), proof) else { continue };
 
             place.key = key;
             self.held.learn(&place, &object, &proof, horizon);

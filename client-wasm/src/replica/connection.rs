@@ -1,11 +1,11 @@
 //! The beginning and end of connections, and of the session that outlives them.
 //!
-//! The host presents the stored session to each node, and usually gets the same one back. Bound
-//! entries can be sent only under the session that bound them, so a change of session matters:
-//! - A session that can bind no more is *renewed*. The replica waits until no entry is bound, and
-//!   then connects without a session. No write is affected.
-//! - A session is *lost* if nodes refuse it, or if a copy of this replica uses it. Its entries that
-//!   may have reached a node are given up as `Uncertain`.
+//! A page gets a new session from its first node (`minting`), and presents that to each later one.
+//! A bound entry is always sent under the session that bound it, so a change of session matters:
+//! - A session that can bind no more is *renewed*. The replica waits until no entry is bound under
+//!   it, and then asks for another one. No write is affected.
+//! - A session is *lost* if nodes refuse it. Its entries that may have reached a node are given up
+//!   as `Uncertain`.
 
 use shoal_protocol::client::SessionGrant;
 use shoal_protocol::time::Now;
@@ -22,9 +22,9 @@ impl Replica {
 
     /// Begins with the node's session, and subscribes to all held collections.
     pub(super) fn connected(&mut self, grant: SessionGrant, out: &mut Vec<Effect>) {
-        // This is also how the first session and a renewed one begin. Then no entry is bound.
+        // This is also how the first session and a renewed one begin. Then it has no entries.
         if self.minter.grant() != Some(grant) {
-            self.lose_session(EntryId::NONE, out);
+            self.lose_session(out);
             self.minter.adopt(grant);
             self.journal.note(Record::Identity);
         }
@@ -62,7 +62,7 @@ impl Replica {
 
     /// Requests a new session if one is needed, and no entry is bound under the old one.
     pub(super) fn renew_session(&mut self, now: Now, out: &mut Vec<Effect>) {
-        if self.needs_session(now) && !self.outbox.iter().any(|(_, entry)| entry.is_bound()) {
+        if self.needs_session(now) && !self.has_bound_entries() {
             self.reconnect(out);
         }
     }
@@ -72,24 +72,54 @@ impl Replica {
         !self.minter.may_bind(now.wall) && self.outbox.is_waiting()
     }
 
-    /// Gives up the session, with the entries that may have been sent under it. All entries up to
-    /// `sent_through` count as such, at any stage, because a copy of the store may have sent them.
-    pub(super) fn lose_session(&mut self, sent_through: EntryId, out: &mut Vec<Effect>) {
+    /// Returns whether an entry is bound under the present session.
+    pub(super) fn has_bound_entries(&self) -> bool {
+        let session = self.minter.grant();
+        self.outbox
+            .iter()
+            .any(|(_, entry)| entry.bound().is_some_and(|bound| Some(bound.grant) == session))
+    }
+
+    /// Returns the session that has bound an entry, unless that is the present one.
+    pub(super) fn past_session_of(&self, entry: &Entry) -> Option<SessionGrant> {
+        entry.bound().map(|bound| bound.grant).filter(|grant| Some(*grant) != self.minter.grant())
+    }
+
+    /// Handles the refusal of the session in a hello.
+    pub(super) fn session_refused(&mut self, out: &mut Vec<Effect>) {
+        // A node refuses a past session only if it does not know it at all.
+        if self.minter.grant().is_none() {
+            self.minter.forget_past();
+        }
+        self.lose_session(out);
+    }
+
+    /// Gives up the present session, with the entries that may have been sent under it.
+    pub(super) fn lose_session(&mut self, out: &mut Vec<Effect>) {
+        if let Some(grant) = self.minter.grant() {
+            self.lose_entries_of(grant, out);
+        }
+        self.minter.drop_session();
+        self.journal.note(Record::Identity);
+    }
+
+    /// Ends the bindings of a session that nodes accept no more.
+    pub(super) fn lose_entries_of(&mut self, session: SessionGrant, out: &mut Vec<Effect>) {
         let open: Vec<EntryId> = self.outbox.open().collect();
         for id in open {
-            let is_bound = self.outbox.entry(id).is_some_and(Entry::is_bound);
-            if id <= sent_through || is_bound && self.delivery.may_have_happened(id) {
+            let bound = self.outbox.entry(id).and_then(Entry::bound);
+            if bound.is_none_or(|bound| bound.grant != session) {
+                continue;
+            }
+            if self.delivery.may_have_happened(id) {
                 self.give_up(id, Failure::Uncertain, out);
-            } else if is_bound {
+            } else {
                 // No node has these bytes, so the next session can bind the operation anew.
                 self.delivery.forget(id);
                 self.outbox.unbind(id, Stage::Waiting);
                 self.journal.note(Record::Entry(id));
             }
         }
-
         self.outbox.refresh_all();
-        self.minter.drop_session();
-        self.journal.note(Record::Identity);
     }
 }

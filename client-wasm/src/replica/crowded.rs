@@ -3,7 +3,9 @@
 //!
 //! A key records each session that has written to it, so that it recognizes repeated writes. A key
 //! with too many of them is *crowded*, and refuses new ones. The operation is then sent as it is,
-//! and a node makes the delta under its own actor. A repetition of that can count twice.
+//! and a node makes the delta under its own actor. A repetition of that is a new write. So an
+//! addition that may be stored is given up as `Uncertain`, and is neither sent in this form nor
+//! repeated in it.
 //!
 //! The bound entries of a key become *sessionless* together, once all of them were refused. If a
 //! node takes one of them instead, the session is in the key, and the others are sent again as they
@@ -64,6 +66,14 @@ impl Replica {
         }
         self.outbox.refresh(&place);
         self.journal.next.ready.extend(self.outbox.first_sessionless(&place));
+    }
+
+    /// Returns whether an entry is an addition without a session that may be stored. No node could
+    /// tell its repetition from a new one.
+    pub(super) fn would_count_twice(&self, id: EntryId, entry: &Entry) -> bool {
+        entry.is_sessionless()
+            && self.delivery.is_in_doubt(id)
+            && !entry.operation.additions().is_empty()
     }
 
     /// Returns the server's state of `place` that views show.

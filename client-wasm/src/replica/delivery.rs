@@ -138,6 +138,11 @@ impl Delivery {
         }
     }
 
+    /// Notes that the request of an entry is a read, until the entry is withdrawn.
+    pub(super) fn note_reading(&mut self, id: EntryId) {
+        self.marks.reading.insert(id);
+    }
+
     pub(super) fn is_reading(&self, id: EntryId) -> bool {
         self.marks.reading.contains(&id)
     }
@@ -226,7 +231,12 @@ impl Delivery {
 
     /// Returns whether a node may have accepted the entry.
     pub(super) fn may_have_happened(&self, id: EntryId) -> bool {
-        self.marks.in_doubt.contains(&id) || self.is_in_flight(id)
+        self.is_in_doubt(id) || (self.is_in_flight(id) && !self.is_reading(id))
+    }
+
+    /// Returns whether an attempt that has ended may have been stored.
+    pub(super) fn is_in_doubt(&self, id: EntryId) -> bool {
+        self.marks.in_doubt.contains(&id)
     }
 
     pub(super) fn is_in_flight(&self, id: EntryId) -> bool {

@@ -109,6 +109,7 @@ impl Replica {
             conflict: info.spec.conflict(),
             wall: now.wall,
             session: self.minter.grant().map_or(PREVIEW, |grant| grant.actor),
+            own: &self.minter.own_dots(found.context()),
             is_online: self.delivery.is_written_online(id),
         };
         if let Err(error) = read.apply_to(&mut entry) {
@@ -226,6 +227,8 @@ struct FinishedRead<'a> {
     wall: WallTime,
     /// The actor under which the entry will be bound.
     session: Actor,
+    /// The dots of `found` that this replica has minted.
+    own: &'a Context,
     /// Whether the entry was written during this connection.
     is_online: bool,
 }
@@ -233,7 +236,7 @@ struct FinishedRead<'a> {
 impl FinishedRead<'_> {
     /// Checks the entry against the read, and sets its timestamp and what it replaces.
     fn apply_to(&self, entry: &mut Entry) -> Result<(), RequestError> {
-        let Self { found, got, conflict, wall, session, is_online } = *self;
+        let Self { found, got, conflict, wall, session, own, is_online } = *self;
         entry.seen.proofs.add(found.context(), &got.context);
 
         // The read can lack sloppy writes, and those of another region. If it lacks the document
@@ -258,7 +261,7 @@ impl FinishedRead<'_> {
             self.date_after_found(entry);
             let seen = Seen::by(&entry.operation, entry.hlc, found, &entry.seen.proofs)?;
             entry.seen.object = seen.object;
-        } else if let Some(last) = last_date_of(session, found)
+        } else if let Some(last) = last_date_of(own, found)
             && !last.is_implausible(wall)
         {
             // The session's writes came before this one, even if the clock has gone back since.
@@ -314,10 +317,9 @@ impl FinishedRead<'_> {
     }
 }
 
-/// Returns the latest date of what `session` has written to `object`.
-fn last_date_of(session: Actor, object: &Object) -> Option<Hlc> {
-    let own = object.context().of_actors(std::iter::once(session)).after(object.context().floor());
-    let last = object.as_read_by(&own).hlc_max();
+/// Returns the latest date of what was written to `object` under the dots `own`.
+fn last_date_of(own: &Context, object: &Object) -> Option<Hlc> {
+    let last = object.as_read_by(&own.after(object.context().floor())).hlc_max();
     // Tombstone GC sums the counter cells of ended actors. Such a sum is in the result for any
     // context, but its timestamp is that of another writer.
     (last > object.as_read_by(&Context::default()).hlc_max()).then_some(last)

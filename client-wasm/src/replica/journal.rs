@@ -86,8 +86,7 @@ pub(super) struct Batch {
     pub(super) outcomes: Vec<(WriteId, Outcome)>,
     /// Bound entries that may be sent then.
     pub(super) bound: Vec<(EntryId, Dot)>,
-    /// Entries that may be sent then, and need no new witness: sessionless ones, and those that
-    /// were over a quota.
+    /// Entries that may be sent then: sessionless ones, and those that were over a quota.
     pub(super) ready: Vec<EntryId>,
 }
 

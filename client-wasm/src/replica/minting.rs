@@ -1,23 +1,18 @@
-//! The session that binds this replica's operations, and the check that the store is not an older
-//! copy.
+//! The session that binds this replica's operations, and those that have bound them earlier.
 //!
 //! A session must never *mint* (use) a dot twice, because nodes would take the second write for a
-//! repetition of the first. But a browser's profile can be restored from a backup, and the stored
-//! session would then continue at an old dot. So before a bound operation is sent, the host also
-//! stores the session's last dot outside of the database. That record is the *witness*. If the
-//! store is behind the witness, the store was rolled back or copied, and the replica gives up its
-//! session.
+//! repetition of the first. But a browser's profile can be restored or cloned, and nothing in it
+//! can tell. So a session mints only in the page that has got it. The store keeps its name and its
+//! last dot, by which `copies` tells this replica's writes from those of a copy.
 //!
-//! Limit: the check fails if store and witness were rolled back or copied together. Then the
-//! replica notices the problem only when a node sends an object with a later dot of its session.
-//! Until then it may use dots twice.
+//! The price is one more actor in a key for each loaded page that writes to it.
 
 use serde::{Deserialize, Serialize};
 use shoal_client::session::{
     BindError, BoundOperation, Intent, Observed, Session, StoredSession, Verdict,
 };
 use shoal_protocol::causality::{Context, Dot};
-use shoal_protocol::client::{KeyspaceSpec, SessionGrant};
+use shoal_protocol::client::{KeyspaceSpec, SessionClaim, SessionGrant};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::Operation;
 use shoal_protocol::time::{Hlc, WallTime};
@@ -26,30 +21,36 @@ use super::NodeTime;
 use super::outbox::{Entry, EntryId, delta};
 use super::seen::Seen;
 
-/// The last bound operation, as the host stores it outside of the database.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Witness {
-    pub actor: Actor,
-    /// The session's last dot.
-    pub dot: u64,
-    /// The last outbox entry that was bound.
-    pub entry: EntryId,
-}
-
-/// The session as it is stored in the database.
+/// The sessions as they are stored in the database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredIdentity {
-    session: Option<StoredSession>,
-    /// The session that the witness named when this record was written. If the witness now names
-    /// neither this session nor `session`, the store is an older copy.
-    witnessed: Option<Actor>,
+    /// Only in format 10, which has it in the place of `sessions`.
+    whole_session: Option<StoredSession>,
+    /// Only in format 10.
+    _witnessed: Option<Actor>,
     correction_ms: i64,
-    /// The entry in that witness. If the witness is lost, later ones must still cover it.
+    /// The last outbox entry. Its id is not used again, because another tab may still name it.
     #[serde(default)]
-    last_entry: EntryId,
+    pub(super) last_entry: EntryId,
+    /// The latest one comes last.
+    #[serde(default)]
+    sessions: Vec<PastSession>,
 }
 
-/// The session, the state of its witness, and the correction of the browser's clock.
+/// A session that mints no more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct PastSession {
+    grant: SessionGrant,
+    last_dot: u64,
+}
+
+impl PastSession {
+    const fn of(session: &Session) -> Self {
+        Self { grant: session.grant(), last_dot: session.last_dot() }
+    }
+}
+
+/// The sessions, and the correction of the browser's clock.
 #[derive(Debug, Default)]
 pub(super) struct Minter {
     pub(super) session: Option<Session>,
@@ -57,56 +58,42 @@ pub(super) struct Minter {
     pub(super) region: String,
     /// Whether the session has refused to bind an operation that a new session could bind.
     needs_renewal: bool,
-    /// The session that the last witness names.
-    witnessed: Option<Actor>,
-    /// The outbox entry in the last witness.
-    pub(super) last_entry: EntryId,
+    /// The family of the store's last session, the last one that has written, and those since the
+    /// store was loaded. The latest one comes last.
+    past: Vec<PastSession>,
+    /// The store's last session when it was loaded.
+    loaded: Option<Actor>,
     /// The time of the last node that was connected, minus that of the browser's clock.
     correction_ms: i64,
 }
 
 impl Minter {
-    /// Restores the stored session. If the witness shows that the store is an older copy, there is
-    /// no session, and the returned id is that of the last outbox entry that may have been sent.
-    pub(super) fn load(
-        stored: StoredIdentity,
-        witness: Option<Witness>,
-    ) -> (Self, Option<EntryId>) {
-        let session = stored.session.map(StoredSession::reopen);
-        let is_current = match (&session, witness) {
-            // The usual case. The store may be ahead, because the witness is written after the
-            // commit.
-            (Some(session), Some(witness)) if session.grant().actor == witness.actor => {
-                session.last_dot() >= witness.dot
-            }
-            // The stored session has sent nothing yet, or there is none. Then the witness must
-            // still be the one that the store knows of.
-            (Some(_) | None, _) => witness.map(|witness| witness.actor) == stored.witnessed,
-        };
-        let session = session.filter(|_| is_current);
-        let last_entry = witness.map_or(stored.last_entry, |witness| witness.entry);
-        let witnessed = witness.map(|witness| witness.actor);
-        let minter = Self {
-            session,
-            region: String::new(),
-            needs_renewal: false,
-            witnessed,
-            last_entry,
-            correction_ms: stored.correction_ms,
-        };
-        // If the witness is gone, any entry may have been sent.
-        let sent_through = witness.map_or(EntryId(u64::MAX), |witness| witness.entry);
-        (minter, (!is_current).then_some(sent_through))
+    /// Continues with a store, without a session.
+    pub(super) fn load(stored: StoredIdentity) -> Self {
+        let mut past = stored.sessions;
+        if let Some(whole) = stored.whole_session {
+            past.push(PastSession { grant: whole.grant(), last_dot: whole.last_dot() });
+        }
+        let loaded = past.last().map(|last| last.grant.actor);
+        let last_writer = past.iter().rfind(|one| one.last_dot > 0).copied();
+        past.retain(|one| {
+            Some(*one) == last_writer
+                || loaded.is_some_and(|last| last.is_related_to(one.grant.actor))
+        });
+        Self { past, loaded, correction_ms: stored.correction_ms, ..Self::default() }
     }
 
-    pub(super) fn stored(&self) -> StoredIdentity {
-        let Self { witnessed, correction_ms, last_entry, .. } = *self;
+    pub(super) fn stored(&self, last_entry: EntryId) -> StoredIdentity {
         StoredIdentity {
-            session: self.session.clone().map(Session::suspend),
-            witnessed,
-            correction_ms,
+            correction_ms: self.correction_ms,
             last_entry,
+            sessions: self.sessions().collect(),
+            ..StoredIdentity::default()
         }
+    }
+
+    fn sessions(&self) -> impl Iterator<Item = PastSession> {
+        self.past.iter().copied().chain(self.session.as_ref().map(PastSession::of))
     }
 
     /// Returns the time of the cluster when the browser's clock shows `wall`.
@@ -141,24 +128,61 @@ impl Minter {
         self.session.as_ref().is_some_and(|session| !session.is_over(wall))
     }
 
-    /// Starts to use a new session.
+    /// Returns what asks a node for the next session; `None` for a hello without one.
+    pub(super) fn claim_next(
+        &self,
+        wall: WallTime,
+        has_open_entries: bool,
+    ) -> Option<(SessionGrant, SessionClaim)> {
+        let last = self.sessions().last()?.grant;
+        let family = self.sessions().filter(|one| one.grant.actor.is_related_to(last.actor));
+        if has_open_entries && family.count() < FAMILY_MAX {
+            return Some((last, SessionClaim::Succeed));
+        }
+        // A user whose login is gone must be asked for it, and not go on as an anonymous one.
+        (has_open_entries || wall < last.expires_at()).then_some((last, SessionClaim::Replace))
+    }
+
+    /// Starts to use a new session. Half of a successor's id is given, so it can equal an earlier
+    /// one by chance. It is not used then, and the first write asks for another one.
     pub(super) fn adopt(&mut self, grant: SessionGrant) {
-        self.session = Some(Session::new(grant));
-        self.needs_renewal = false;
+        if self.sessions().all(|one| one.grant.actor != grant.actor) {
+            self.session = Some(Session::new(grant));
+        }
     }
 
     /// Gives up the session.
     pub(super) fn drop_session(&mut self) {
-        self.session = None;
+        self.past.extend(self.session.take().as_ref().map(PastSession::of));
         self.needs_renewal = false;
     }
 
-    /// Returns whether `context` has dots of this session that this replica never minted. Then a
-    /// copy of the replica uses the same session.
-    pub(super) fn is_used_by_copy(&self, context: &Context) -> bool {
-        self.session
-            .as_ref()
-            .is_some_and(|session| context.max(session.grant().actor) > session.last_dot())
+    /// Forgets the past sessions, because they are of another cluster or another user.
+    pub(super) fn forget_past(&mut self) {
+        self.past.clear();
+        self.loaded = None;
+    }
+
+    /// Returns the dots of `context` that this replica knows to have minted.
+    pub(super) fn own_dots(&self, context: &Context) -> Context {
+        let mut own = Context::default();
+        for (actor, lo, hi) in context.ranges() {
+            own.insert_range(actor, lo, hi.min(self.last_dot_of(actor)));
+        }
+        own
+    }
+
+    fn last_dot_of(&self, actor: Actor) -> u64 {
+        self.sessions().find(|one| one.grant.actor == actor).map_or(0, |one| one.last_dot)
+    }
+
+    /// Returns whether `context` has dots of the loaded store's family that this replica has not
+    /// minted.
+    pub(super) fn has_writes_of_copy(&self, context: &Context) -> bool {
+        let Some(loaded) = self.loaded else { return false };
+        context
+            .ranges()
+            .any(|(actor, _, last)| actor.is_related_to(loaded) && last > self.last_dot_of(actor))
     }
 
     /// Binds an entry. `before` is the joint effect of the earlier entries on its place.
@@ -223,36 +247,11 @@ impl Minter {
 
     /// Records the outcome of a bound operation. Returns the outcome that may be reported.
     pub(super) fn verdict(&mut self, dot: Dot, verdict: Verdict) -> Verdict {
-        self.session.as_mut().map_or(Verdict::Unknown, |session| session.verdict(dot, verdict))
-    }
-
-    /// Continues without a witness. From then on, a missing witness does not show that the store is
-    /// old.
-    pub(super) const fn forget_witness(&mut self) {
-        self.witnessed = None;
-    }
-
-    /// Returns the witness for the stored operations `bound` of this session, if it is newer than
-    /// `last`.
-    pub(super) fn witness_after(
-        &mut self,
-        last: Option<Witness>,
-        bound: &[(EntryId, Dot)],
-    ) -> Option<Witness> {
-        let actor = self.session.as_ref()?.grant().actor;
-        let known = last.filter(|last| last.actor == actor).map_or(0, |last| last.dot);
-        let newer: Vec<_> =
-            bound.iter().copied().filter(|(_, dot)| dot.actor == actor && dot.n > known).collect();
-        self.witness(&newer)
-    }
-
-    /// Returns the witness that the host must store before the operations `bound` are sent.
-    pub(super) fn witness(&mut self, bound: &[(EntryId, Dot)]) -> Option<Witness> {
-        let last = bound.iter().map(|(_, dot)| *dot).max()?;
-        let entry = bound.iter().map(|(id, _)| *id).fold(self.last_entry, EntryId::max);
-        self.witnessed = Some(last.actor);
-        self.last_entry = entry;
-        Some(Witness { actor: last.actor, dot: last.n, entry })
+        match &mut self.session {
+            Some(session) if session.grant().actor == dot.actor => session.verdict(dot, verdict),
+            // A past session binds nothing that could depend on the outcome.
+            Some(_) | None => verdict,
+        }
     }
 }
 
@@ -266,3 +265,7 @@ fn plausible(hlc: Hlc, wall: WallTime) -> Hlc {
 /// nodes differ by less. With a smaller value, each change of the node would change the correction.
 /// With a larger one, a write could count as older than an edit that came before it.
 const TOLERATED_MS: u64 = 20;
+/// Most sessions of one family, each of which is stored with every commit that binds. A family ends
+/// earlier when the store is loaded without open entries. At this limit, `copies` cannot recognize
+/// the writes of the next session.
+const FAMILY_MAX: usize = 64;

@@ -32,11 +32,6 @@ use super::{OUTBOX_BYTES_MAX, OUTBOX_COUNT_MAX, WriteError, WriteId};
 #[serde(transparent)]
 pub struct EntryId(pub u64);
 
-impl EntryId {
-    /// Below the id of every entry.
-    pub(super) const NONE: Self = Self(0);
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     /// All entries. The other collections are indexes of this one.
@@ -50,6 +45,8 @@ pub(super) struct Outbox {
     due: SortedSet<EntryId>,
     /// The entries at `Stage::Failed`.
     failed: SortedSet<EntryId>,
+    /// The loaded entries whose key was not read yet for the writes of a copy (`copies`).
+    unchecked: SortedSet<EntryId>,
     /// The encoded size of all entries.
     bytes_count: usize,
     /// The greatest id that was used.
@@ -93,12 +90,14 @@ impl Outbox {
         is_reading: &dyn Fn(EntryId) -> bool,
     ) -> Result<EntryId, WriteError> {
         // Only an entry that still waits can be combined, because the bytes of a bound one are
-        // fixed. And a read that has begun would be too early for the later write.
+        // fixed. A read that has begun would be too early for the later write. And a loaded entry
+        // may yet be given up, which must not take a new write along.
         let last = self.queues.get(&entry.place).and_then(|queue| queue.open.last().copied());
         let last_waiting = last.filter(|id| self.waiting.contains(id));
         let next = EntryId(self.last.0 + 1);
         let (id, entry) = if let Some(id) = last_waiting
             && !is_reading(id)
+            && !self.is_unchecked(id)
             && let Some(both) = self.combine(id, &entry)
         {
             (id, both)
@@ -238,6 +237,7 @@ impl Outbox {
     ) -> Dequeued {
         self.waiting.remove(&id);
         self.due.remove(&id);
+        self.unchecked.remove(&id);
         let Some(queue) = self.queues.get_mut(place) else {
             return Dequeued { writes, next_unbound: None };
         };
@@ -277,6 +277,9 @@ impl Outbox {
             }
             if matches!(entry.stage, Stage::Waiting) {
                 outbox.waiting.insert(id);
+            }
+            if matches!(entry.stage, Stage::Waiting | Stage::Bound(_)) {
+                outbox.unchecked.insert(id);
             }
             outbox.entries.insert(id, entry);
         }
@@ -331,7 +334,7 @@ impl Outbox {
     }
 
     /// Returns whether an open entry before `id` on its place meets `condition`.
-    pub(super) fn has_before(&self, id: EntryId, condition: fn(&Entry) -> bool) -> bool {
+    pub(super) fn has_before(&self, id: EntryId, condition: impl Fn(&Entry) -> bool) -> bool {
         self.earlier(id).filter_map(|id| self.entries.get(&id)).any(condition)
     }
 
@@ -404,8 +407,26 @@ impl Outbox {
     }
 }
 
-// The rare cases: `documents`, `crowded`, quotas and lost sessions.
+// The rare cases: `documents`, `crowded`, `copies`, quotas and lost sessions.
 impl Outbox {
+    pub(super) fn is_unchecked(&self, id: EntryId) -> bool {
+        self.unchecked.contains(&id)
+    }
+
+    /// Returns the loaded entries of a place that wait for the read of `copies`.
+    pub(super) fn unchecked_at(&self, place: &Place) -> Vec<EntryId> {
+        let open = self.queues.get(place).into_iter().flat_map(|queue| queue.open.iter().copied());
+        open.filter(|id| self.is_unchecked(*id)).collect()
+    }
+
+    /// Lets a loaded entry go on.
+    pub(super) fn checked(&mut self, id: EntryId) {
+        self.unchecked.remove(&id);
+        if self.waiting.contains(&id) {
+            self.due.insert(id);
+        }
+    }
+
     /// Replaces the first waiting entry of a place, and lets it be considered for binding again.
     /// `documents` calls this when the read of the key has returned and was applied to the entry,
     /// and when a refusal has made another read due.

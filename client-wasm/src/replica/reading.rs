@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::{Context, EncodedContext};
-use shoal_protocol::client::{KeyspaceInfo, SessionGrant};
+use shoal_protocol::client::{KeyspaceInfo, SessionClaim, SessionGrant};
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Object, Operation};
 use shoal_protocol::sorted::SortedSet;
@@ -229,13 +229,16 @@ impl Replica {
         }
     }
 
-    /// Returns the session to present to a node; `None` to get a new one. An expired session is
-    /// still presented while its bound writes are not acknowledged.
+    /// Returns the session to present to a node, and what for. An expired session is still in use
+    /// while its bound writes are not acknowledged.
     #[must_use]
-    pub fn session(&self, wall: WallTime) -> Option<SessionGrant> {
-        let is_needed =
-            self.minter.may_bind(wall) || self.outbox.iter().any(|(_, entry)| entry.is_bound());
-        self.minter.grant().filter(|_| is_needed)
+    pub fn session(&self, wall: WallTime) -> Option<(SessionGrant, SessionClaim)> {
+        match self.minter.grant() {
+            Some(grant) if self.minter.may_bind(wall) || self.has_bound_entries() => {
+                Some((grant, SessionClaim::InUse))
+            }
+            Some(_) | None => self.minter.claim_next(wall, self.outbox.open_count() > 0),
+        }
     }
 
     /// Merges the open writes of `place` into its server state.

@@ -33,6 +33,9 @@ impl Replica {
 
         match response {
             Ok(ClientResponse::Written(written)) => self.acked(id, &written, out),
+            Ok(ClientResponse::Got(got)) if self.outbox.is_unchecked(id) => {
+                self.check_for_copy(now, id, &got, out)
+            }
             Ok(ClientResponse::Got(got)) if self.delivery.is_reading(id) => {
                 self.on_read(now, id, &got, out)
             }
@@ -102,10 +105,10 @@ impl Replica {
     /// Handles the errors that have a remedy of their own, and passes on all others.
     fn on_error(&mut self, now: Now, id: EntryId, error: RequestError, out: &mut Vec<Effect>) {
         if matches!(error, RequestError::SessionExpired | RequestError::ForeignSession) {
-            // The pause is for a sessionless entry, which outlives the session and is sent again.
-            self.delivery.pause(now.instant, id, Duration::ZERO);
-            self.lose_session(EntryId::NONE, out);
-            return self.reconnect(out);
+            return self.on_session_error(now, id, out);
+        }
+        if self.outbox.is_unchecked(id) && self.skip_check(id, &error) {
+            return;
         }
         if self.delivery.is_reading(id) && self.can_skip_read(id, &error) {
             return self.skip_read(id);
@@ -121,6 +124,20 @@ impl Replica {
             return;
         }
         self.retry_or_give_up(now, id, error, out);
+    }
+
+    /// Handles a request that was refused for its session.
+    fn on_session_error(&mut self, now: Now, id: EntryId, out: &mut Vec<Effect>) {
+        let past = self.outbox.entry(id).and_then(|entry| self.past_session_of(entry));
+        if let Some(past) = past.filter(|_| !self.delivery.is_reading(id)) {
+            self.lose_entries_of(past, out);
+            return self.outbox.connected();
+        }
+
+        // The pause is for a sessionless entry, which outlives the session and is sent again.
+        self.delivery.pause(now.instant, id, Duration::ZERO);
+        self.lose_session(out);
+        self.reconnect(out);
     }
 
     /// Schedules another attempt if the error may pass, and otherwise gives the write up.
@@ -254,7 +271,7 @@ impl Replica {
 /// pass to their callers, because the caller of an offline write may be gone. A full disk can get
 /// space again, a node may not have heard of a new keyspace yet, and the host leaves a wrong
 /// region.
-fn is_transient(error: &RequestError) -> bool {
+pub(super) fn is_transient(error: &RequestError) -> bool {
     error.is_retryable()
         || matches!(
             error,

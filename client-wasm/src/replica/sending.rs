@@ -67,7 +67,10 @@ impl Replica {
         if is_first {
             state.is_counting =
                 self.outbox.has_before(id, |earlier| earlier.operation.binds_counters());
-            state.is_blocked = self.outbox.has_before(id, |earlier| earlier.reads.is_some());
+            // The entry could not remove the write of a past session before a node has proved it.
+            state.is_blocked = self.outbox.has_before(id, |earlier| {
+                earlier.reads.is_some() || self.past_session_of(earlier).is_some()
+            });
         }
 
         // The entry waits behind the write of a document, and behind a write without a session. A
@@ -78,7 +81,7 @@ impl Replica {
         if state.is_blocked {
             return;
         }
-        if entry.needs_read() {
+        if entry.needs_read() || self.outbox.is_unchecked(id) {
             self.delivery.begin_read(id);
             state.is_blocked = true;
             return;
@@ -123,11 +126,9 @@ impl Replica {
             out.push(Effect::Resolved { write, outcome });
         }
 
-        // Leave out the entries that were given up or unbound during the commit. The witness must
-        // name the others before they are sent (see `minting`).
+        // Leave out the entries that were given up or unbound during the commit.
         let mut bound = batch.bound;
         bound.retain(|(id, dot)| self.outbox.entry(*id).and_then(Entry::dot) == Some(*dot));
-        out.extend(self.minter.witness(&bound).map(Effect::Keep));
         for (id, _) in bound {
             self.delivery.mark_ready(id);
         }
@@ -146,6 +147,20 @@ impl Replica {
         while let Some((request, id)) = self.delivery.next() {
             let Some(entry) = self.outbox.entry(id) else { continue };
 
+            // A loaded entry waits for a read of its key, and so may the write of a document.
+            if self.outbox.is_unchecked(id) || (entry.needs_read() && !entry.is_bound()) {
+                let get =
+                    Get { place: entry.place.clone(), r: None, min_ctx: None, level: entry.level };
+                self.delivery.note_reading(id);
+                out.push(Effect::Send { request, body: DataRequest::Get(get), session: None });
+                continue;
+            }
+
+            if self.would_count_twice(id, entry) {
+                self.give_up(id, Failure::Uncertain, out);
+                continue;
+            }
+
             // The store says that no node has this entry, because a quota has refused it. That must
             // be taken back durably before the next attempt, which may succeed.
             if entry.is_unstored {
@@ -159,17 +174,15 @@ impl Replica {
             // A write that was made just now must win under last-write-wins. One that was made
             // offline competes with its own timestamp.
             let is_written_online = self.delivery.is_written_online(id);
+            let session = self.past_session_of(entry);
             let body = if let Some(bound) = entry.bound() {
                 DataRequest::Write(bound.request_with_fallback(is_written_online))
-            } else if entry.needs_read() {
-                let place = entry.place.clone();
-                DataRequest::Get(Get { place, r: None, min_ctx: None, level: entry.level })
             } else {
                 let operate = crowded::request(entry, is_written_online);
                 self.freeze(&operate.place);
                 DataRequest::OperateOnCopy(operate)
             };
-            out.push(Effect::Send { request, body });
+            out.push(Effect::Send { request, body, session });
         }
     }
 }

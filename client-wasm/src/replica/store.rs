@@ -19,7 +19,7 @@ use super::journal::{Journal, Record};
 use super::minting::{Minter, StoredIdentity};
 use super::outbox::{Entry, Outbox};
 use super::pages::blob;
-use super::{Blob, Effect, Outcome, Replica, StoredRecord, Table, Witness};
+use super::{Blob, Failure, Outcome, Replica, StoredRecord, Table};
 
 /// Why a store cannot be loaded. Nothing was written to it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,18 +44,12 @@ pub enum StoreError {
 }
 
 impl Replica {
-    /// Loads a replica from all records of its store, in any order; a new store has none. `witness`
-    /// is the argument of the last `Effect::Keep`. If it shows that the store is an older copy, the
-    /// session is given up, and so are the writes that may have been sent. `seed` is random.
+    /// Loads a replica from all records of its store, in any order; a new store has none. `seed` is
+    /// random.
     ///
     /// # Errors
     /// See `StoreError`.
-    pub fn load(
-        records: Vec<StoredRecord>,
-        witness: Option<Witness>,
-        seed: u64,
-        out: &mut Vec<Effect>,
-    ) -> Result<Self, StoreError> {
+    pub fn load(records: Vec<StoredRecord>, seed: u64) -> Result<Self, StoreError> {
         let mut keyspaces = Vec::new();
         let mut held = Held::default();
         let mut entries = SortedMap::new();
@@ -76,9 +70,8 @@ impl Replica {
             }
         }
 
-        let (minter, sent_through) = Minter::load(identity, witness);
-        let outbox = Outbox::load(entries, minter.last_entry);
-        let loaded = outbox.last();
+        let outbox = Outbox::load(entries, identity.last_entry);
+        let minter = Minter::load(identity);
         let delivery = resume_delivery(&outbox, seed);
 
         // The tab that led before may have closed before it reported these failures.
@@ -91,20 +84,19 @@ impl Replica {
         }
 
         let clock = Hlc::default();
-        let mut replica =
-            Self { keyspaces, held, outbox, minter, delivery, journal, clock, loaded };
+        let mut replica = Self { keyspaces, held, outbox, minter, delivery, journal, clock };
         if format != Some(FORMAT) {
             replica.journal.note(Record::Format);
         }
-        if let Some(sent_through) = sent_through {
-            // The store is an older copy.
-            replica.lose_session(sent_through, out);
-        } else {
-            // The page may have closed after the commit of a bound entry, and before the witness
-            // was stored.
-            let bound: Vec<_> =
-                replica.outbox.iter().filter_map(|(id, entry)| Some((id, entry.dot()?))).collect();
-            out.extend(replica.minter.witness_after(witness, &bound).map(Effect::Keep));
+
+        // The held rows may have these additions already, and their previews would show them twice.
+        let uncertain: Vec<_> = replica
+            .outbox
+            .iter()
+            .filter_map(|(id, entry)| replica.would_count_twice(id, entry).then_some(id))
+            .collect();
+        for id in uncertain {
+            replica.give_up(id, Failure::Uncertain, &mut Vec::new());
         }
         Ok(replica)
     }
@@ -113,7 +105,7 @@ impl Replica {
     pub(super) fn stored(&self, record: &Record) -> StoredRecord {
         let value = match record {
             Record::Format => Some(written(&FORMAT)),
-            Record::Identity => Some(written(&self.minter.stored())),
+            Record::Identity => Some(written(&self.minter.stored(self.outbox.last()))),
             Record::Keyspace(id) => self.keyspace(*id).map(written),
             Record::Collection(collection) => self.held.collections.get(collection).map(written),
             Record::Page(start) => self.held.pages.by_start.get(start).cloned(),

@@ -2,6 +2,7 @@
 //! (docs/design/testing.md#browsers).
 
 mod browser;
+mod copies;
 mod crowded;
 mod documents;
 mod offline;
@@ -157,15 +158,14 @@ fn the_work_for_a_waiting_write_does_not_depend_on_the_number_of_others() {
 }
 
 #[test]
-fn nothing_is_sent_before_it_is_durable_and_witnessed() {
+fn nothing_is_sent_before_it_is_durable() {
     let (mut server, mut browser) = pair();
     browser.settle(&mut server);
     browser.write(&note(), add(1));
-    assert!(browser.flying.is_empty() && browser.witness.is_none());
+    assert!(browser.flying.is_empty());
     assert_eq!(browser.view(&note()), Ok(View::Counter(1)), "it shows at once");
     browser.store();
     assert_eq!(browser.flying.len(), 1);
-    assert_eq!(browser.witness.map(|witness| witness.dot), Some(1));
 }
 
 #[test]

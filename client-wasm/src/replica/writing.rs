@@ -154,12 +154,7 @@ impl Replica {
         let Some(mut context) = reading else { return Ok(server) };
 
         // The replica's own writes count as read, even those acknowledged after the reading.
-        let own = self.minter.grant().map(|grant| grant.actor);
-        for (actor, lo, hi) in server.object.context().ranges() {
-            if Some(actor) == own {
-                context.insert_range(actor, lo, hi);
-            }
-        }
+        context.join(&self.minter.own_dots(server.object.context()));
 
         // A counter has one total for each writer. If that has grown since the reading, the part
         // that was read cannot be reset by itself.

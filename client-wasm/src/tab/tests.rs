@@ -57,7 +57,7 @@ fn row(key: &'static str, n: u64) -> Row {
 impl Rig {
     fn new() -> Self {
         let mut rig = Self {
-            tab: Tab::load(Vec::new(), None, 1, &mut Vec::new()).unwrap(),
+            tab: Tab::load(Vec::new(), 1).unwrap(),
             in_flight: Vec::new(),
             told: Vec::new(),
             commits: Vec::new(),
@@ -74,8 +74,7 @@ impl Rig {
             match action {
                 Action::Send(bytes) => self.hear(&bytes),
                 Action::Commit(records) => self.commit(records),
-                told @ (Action::Keep(_)
-                | Action::HangUp(_)
+                told @ (Action::HangUp(_)
                 | Action::Welcomed(_)
                 | Action::Changed(_)
                 | Action::PageChanged(_)
@@ -477,28 +476,11 @@ fn a_subscription_reports_its_failure_and_is_live_again_after_its_backlog() {
 }
 
 #[test]
-fn a_witness_that_the_last_page_did_not_store_is_stored_on_loading() {
-    let mut rig = Rig::new();
-    let write = LocalWrite {
-        id: WriteId(1),
-        place: place("a"),
-        operation: Operation::Enable,
-        basis: Basis::Now,
-        level: None,
-    };
-    rig.act(|tab, out| tab.write(now(), write, out));
-
-    let mut actions = Vec::new();
-    Tab::load(rig.commits.concat(), None, 1, &mut actions).unwrap();
-    assert!(matches!(actions[..], [Action::Keep(_)]));
-}
-
-#[test]
 fn no_commit_stores_a_cursor_before_its_rows() {
     let mut rig = Rig::holding();
     rig.changes(vec![row("b", 2), row("c", 3)], Some("next"));
     for count in 1..=rig.commits.len() {
-        let tab = Tab::load(rig.commits[..count].concat(), None, 1, &mut Vec::new()).unwrap();
+        let tab = Tab::load(rig.commits[..count].concat(), 1).unwrap();
         let mut next = Rig { tab, ..Rig::new() };
         next.connect();
         let is_past = matches!(&next.in_flight[..], [(_, Data(DataRequest::Watch(watch)))] if watch.cursor == Some("next".into()));

@@ -67,6 +67,7 @@ pub use self::clients::access::{Caller, Principal};
 use self::clients::accounts::Accounts;
 use self::clients::cluster_work::ClusterWork;
 use self::clients::lookups::Lookups;
+use self::clients::tickets::Tickets;
 use self::cluster::ClusterState;
 pub use self::config::{NodeConfig, NodeLimits};
 use self::coordinating::relays::RelaySenders;
@@ -143,6 +144,8 @@ pub struct Node {
     batches: Batches,
     /// The senders of writes that this node distributes within its region.
     relay_senders: RelaySenders,
+    /// The tickets with which clients continue their suspended sessions.
+    tickets: Tickets,
     /// Requests that wait while other nodes are asked about an unknown keyspace.
     lookups: Lookups,
     /// Requests of operators that wait for the reports of all nodes.
@@ -256,6 +259,7 @@ impl Node {
             served_view: None,
             batches: Batches::default(),
             relay_senders: RelaySenders::new(),
+            tickets: Tickets::new(config.boot_nonce),
             lookups: Lookups::default(),
             cpu: Scheduling::new(budget.meter()),
             budget,

@@ -122,6 +122,13 @@ pub enum Rule {
     PositionsAreStored,
     /// A process mints under other actors than the processes before it.
     ActorsAreNew,
+    /// The ticket of a suspended session lets only one copy continue it.
+    TicketsAreRedeemedOnce,
+    /// Only the process that has issued a ticket redeems it.
+    TicketsNameTheirProcess,
+    /// The successor of a session is of its family, by which the copies of a browser's store
+    /// recognize each other's writes.
+    SuccessorsAreRelated,
     /// Until its data directory is confirmed, a node serves only relaxed requests.
     StrictNeedsConfirmation,
     /// If a majority of a partition's replicas has lost its votes, no layout names the new stores
@@ -433,6 +440,9 @@ impl Rule {
         Self::HintsStayInArea,
     ];
 
+    /// The rules of stored sessions.
+    pub const SESSIONS: [Self; 3] =
+        [Self::TicketsAreRedeemedOnce, Self::TicketsNameTheirProcess, Self::SuccessorsAreRelated];
     /// The rules of bulk loads.
     pub const LOADS: [Self; 2] = [Self::PagesEnd, Self::PagesAreCommitted];
     /// The rules of tombstone GC.

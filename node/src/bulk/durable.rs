@@ -12,8 +12,7 @@ use crate::terminal::failure::Failure;
 pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let directory = path.parent().unwrap_or(path);
     make_durable_directory(directory)?;
-    private_files::replace(path, bytes)?;
-    File::open(directory)?.sync_all()
+    private_files::replace(path, bytes)
 }
 
 /// Creates a private directory and those above it, and syncs their names. The path is absolute.

@@ -3,9 +3,9 @@
 //! Shape: for each cluster, a state directory holds up to `SLOTS` pairs `<pin>-<slot>.lock` and
 //! `<pin>-<slot>.session`. A command takes the first slot with a free lock, so concurrent commands
 //! do not wait for each other.
-//! Invariant: a command deletes the session's file before it uses the session, and writes it again
-//! afterwards. If the command dies in between, the next one opens a new session; a stale copy would
-//! give new writes the numbers (dots) of earlier ones, and lose additions to counters.
+//! The file may be out of date: a command has died, or the directory was restored or cloned. Its
+//! ticket is then used up, and the command gets a new session
+//! (`shoal_client::session::StoredSession`).
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -38,8 +38,7 @@ impl SessionFile {
             match lock.try_lock() {
                 Ok(()) => {
                     let path = path.with_extension("session");
-                    let session =
-                        read_and_delete(&path).map_err(|error| Failure::file(&path, &error))?;
+                    let session = read(&path).map_err(|error| Failure::file(&path, &error))?;
                     return Ok(Some(Self { path, session, _lock: lock }));
                 }
                 Err(TryLockError::WouldBlock) => {}
@@ -79,15 +78,13 @@ pub(crate) fn state_dir() -> Result<PathBuf, Failure> {
     Ok(state.ok_or_else(|| missing().hint("set one of them, or use --sessionless"))?.join("shoal"))
 }
 
-/// Reads and deletes the file. An unreadable session counts as missing, and the command opens a new
-/// one.
-fn read_and_delete(path: &Path) -> io::Result<Option<StoredSession>> {
+/// Reads the file. An unreadable session counts as missing, and the command opens a new one.
+fn read(path: &Path) -> io::Result<Option<StoredSession>> {
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    std::fs::remove_file(path)?;
     Ok(StoredSession::decode(&bytes).ok())
 }
 
@@ -112,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_is_removed_from_its_file_while_in_use() {
+    fn the_next_command_finds_the_stored_session() {
         let dir = tempfile::tempdir().unwrap();
         let mut first = SessionFile::take(dir.path(), &CA).unwrap().unwrap();
         assert_eq!(first.session(), None);
@@ -120,9 +117,6 @@ mod tests {
         drop(first);
         let mut second = SessionFile::take(dir.path(), &CA).unwrap().unwrap();
         assert_eq!(second.session(), Some(stored(1)));
-        drop(second);
-        let mut third = SessionFile::take(dir.path(), &CA).unwrap().unwrap();
-        assert_eq!(third.session(), None, "the second command ended without storing its session");
     }
 
     #[test]

@@ -200,6 +200,9 @@ impl Actor {
 
     const SESSION: u64 = 1 << 63;
     const DAY_SHIFT: u32 = 48;
+    /// The half of a session's random bits that its successors keep. With fewer, unrelated sessions
+    /// would often look related. With more, two successors would too often be equal.
+    const FAMILY: u64 = 0xffff_ff00_0000;
     /// The low byte of an actor that `until` has made.
     const DATED: u64 = 0xda;
     /// The high half of an actor that `sum` has made.
@@ -216,6 +219,19 @@ impl Actor {
     #[must_use]
     pub const fn session(expiry_day: u16, random: u64) -> Self {
         Self(Self::SESSION | ((expiry_day as u64 & 0x7fff) << 48) | (random & 0xffff_ffff_ffff))
+    }
+
+    /// Creates a session like `session`, but in the family of this one.
+    #[must_use]
+    pub const fn successor(self, expiry_day: u16, random: u64) -> Self {
+        Self::session(expiry_day, self.0 & Self::FAMILY | random & !Self::FAMILY)
+    }
+
+    /// Returns whether two actors are sessions of one *family*: successors of a common session. One
+    /// in 16 million pairs of other sessions looks so by chance.
+    #[must_use]
+    pub const fn is_related_to(self, other: Self) -> bool {
+        self.is_session() && other.is_session() && (self.0 ^ other.0) & Self::FAMILY == 0
     }
 
     /// Returns whether this is a client session, not a store incarnation.

@@ -9,6 +9,7 @@
 //! (docs/formats/evolution.md#messages). Requests have no `Default`, so the compiler then names
 //! every place that makes one.
 
+mod claim;
 mod fallback;
 mod lifetimes;
 mod load;
@@ -36,6 +37,7 @@ use crate::region::{Area, Level};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::Changes;
 
+pub use claim::{SessionClaim, SessionTicket};
 pub use fallback::Fallback;
 pub use lifetimes::row_end;
 pub use load::{LoadPage, LoadRow};
@@ -62,6 +64,8 @@ pub struct ClientHello {
     pub software: String,
     /// What the client supports.
     pub features: Features,
+    /// What the client wants with `session`.
+    pub claim: SessionClaim,
 }
 
 /// The first response of a node.
@@ -83,6 +87,8 @@ pub struct Welcome {
     /// The node's region; empty if it has none.
     #[serde(default)]
     pub region: String,
+    /// Lets the next process continue the session, if the client suspends it.
+    pub ticket: SessionTicket,
 }
 
 /// A session, with the proof that a node of this cluster granted it.
@@ -120,15 +126,17 @@ pub struct ClientCall {
     /// Whether the client knows its keyspaces only by the names with which they were created. A
     /// request for one that an undrop has renamed then fails with `KeyspaceGone`. So a client that
     /// has missed the drop looks its name up again, instead of following the data.
-    #[serde(default)]
     pub expects_original_name: bool,
+    /// An earlier session of the client, if the request repeats a write that it has bound; `None`
+    /// for the session of the connection.
+    pub session: Option<Box<SessionGrant>>,
 }
 
 impl ClientCall {
     /// Creates a call that is also served by a renamed keyspace.
     #[must_use]
     pub const fn new(deadline_ms: u32, request: ClientRequest) -> Self {
-        Self { deadline_ms, request, expects_original_name: false }
+        Self { deadline_ms, request, expects_original_name: false, session: None }
     }
 }
 

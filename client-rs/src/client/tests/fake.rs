@@ -12,7 +12,7 @@ use shoal_protocol::causality::{Context, ContextKey, ContextKeys, EncodedContext
 use shoal_protocol::client::{
     ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Got,
     KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, NodeEndpoint, Page,
-    Routes, Row, ScanScope, SessionGrant, Welcome, Written,
+    Routes, Row, ScanScope, SessionClaim, SessionGrant, SessionTicket, Welcome, Written,
 };
 use shoal_protocol::codec;
 use shoal_protocol::conditional::{Done, Version};
@@ -60,6 +60,8 @@ struct World {
     keyspaces: Vec<KeyspaceInfo>,
     sessions: u64,
     expired: Vec<Actor>,
+    /// Whether each ticket was redeemed.
+    tickets: Vec<bool>,
     /// The only valid access token, if one is needed.
     token: Option<String>,
     /// The replicas of everything. Without any, there are no routes.
@@ -112,6 +114,7 @@ impl FakeCluster {
             ],
             sessions: 0,
             expired: Vec::new(),
+            tickets: Vec::new(),
             token: None,
             holders: Vec::new(),
             log: Vec::new(),
@@ -266,12 +269,19 @@ impl FakeCluster {
     fn welcome(&self, name: &str, hello: &ClientHello) -> Result<Welcome, RequestError> {
         self.recognize(hello)?;
         let mut world = locked(&self.0);
+        let node = world.nodes[name].id;
+        let is_continued = if let SessionClaim::Suspended(ticket) = hello.claim {
+            ticket.process == node.0
+                && !std::mem::replace(&mut world.tickets[ticket.number as usize], true)
+        } else {
+            true
+        };
         let session = match hello.session {
             Some(grant) if world.expired.contains(&grant.actor) => {
                 return Err(RequestError::SessionExpired);
             }
-            Some(grant) => grant,
-            None => {
+            Some(grant) if is_continued => grant,
+            Some(_) | None => {
                 world.sessions += 1;
                 SessionGrant {
                     actor: Actor::session(u16::MAX, world.sessions),
@@ -280,7 +290,8 @@ impl FakeCluster {
                 }
             }
         };
-        let node = world.nodes[name].id;
+        let ticket = SessionTicket { process: node.0, number: world.tickets.len() as u64 };
+        world.tickets.push(false);
         Ok(Welcome {
             version: 1,
             cluster: ClusterId(1),
@@ -289,6 +300,7 @@ impl FakeCluster {
             wall: WallTime(0),
             features: Features::OWN,
             region: world.nodes[name].region.into(),
+            ticket,
         })
     }
 

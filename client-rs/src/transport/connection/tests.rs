@@ -74,6 +74,7 @@ fn hello() -> ClientHello {
         access_token: Some("secret".into()),
         software: "test".into(),
         features: Features::OWN,
+        claim: shoal_protocol::client::SessionClaim::InUse,
     }
 }
 
@@ -91,6 +92,7 @@ async fn connected() -> (Connection, Node, Arc<AtomicUsize>) {
         wall: WallTime(0),
         features: Features::OWN,
         region: String::new(),
+        ticket: Default::default(),
     };
 
     let stream = Stream {

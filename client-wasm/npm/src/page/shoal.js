@@ -815,7 +815,7 @@ async function load(store) {
     // With many pages, listing them, loading them and showing them each fill a task.
     const pause = () => records.length > RECORDS_AT_ONCE && nextTask();
     await pause();
-    const engine = new Engine(records, store.witness());
+    const engine = new Engine(records);
     await pause();
     return engine;
   } catch (error) {

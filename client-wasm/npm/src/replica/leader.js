@@ -7,7 +7,7 @@
 //
 //   event                        call of the engine     actions
 //   a tab writes                 write(...)             changed, commit
-//   the commit is durable        committed(true)        resolved (durable), keep, send
+//   the commit is durable        committed(true)        resolved (durable), send
 //   the node's response arrives  received(bytes)        resolved (acked), changed, page, commit
 //
 // The leading tab gives its own writes straight to the engine. Other tabs put theirs into the
@@ -312,11 +312,6 @@ export class Leader {
     this.#problems.storage = message;
     this.#perform(this.#engine.committed(false));
     return [];
-  }
-
-  // Stores the record by which the engine detects an older copy of the store (`minting.rs`).
-  keep(witness) {
-    if (!this.#store.keep(witness)) this.#perform(this.#engine.notKept());
   }
 
   send(bytes) {

@@ -3,8 +3,7 @@
 //
 // Shape: the replica's three tables, and the *inbox* with the writes of tabs that do not lead. The
 // leading tab takes them over. One transaction adds a write to the outbox and removes it from the
-// inbox, so a crash neither loses nor doubles it. The *witness* is stored outside of the database.
-// It shows whether the database is an older copy (docs/design/browser.md#writes).
+// inbox, so a crash neither loses nor doubles it.
 // Negative keys of the inbox are *fences*, one for each term that was ended (`tabs.js`). A commit
 // adds the fence of its own term and deletes it again, so it fails if the fence exists.
 // Invariant: a transaction that writes makes all its requests at once, without waiting for a
@@ -24,7 +23,7 @@ const fence = (term) => -1 - term;
 const local = () => globalThis.indexedDB && globalThis.localStorage;
 
 // Pages that are not secure have neither locks nor channels. There, two tabs with a common store
-// would continue the same session and lose each other's writes.
+// would send the same writes, and overwrite each other's records.
 const canShare = () =>
   globalThis.indexedDB && globalThis.navigator?.locks && globalThis.BroadcastChannel;
 
@@ -151,17 +150,6 @@ class BrowserStore {
     return keys.map((key, at) => [key, writes[at]]);
   }
 
-  witness() {
-    const kept = recall(this.name);
-    return kept ? Uint8Array.from(atob(kept), (character) => character.charCodeAt(0)) : undefined;
-  }
-
-  // Stores the witness and returns whether that worked. If not, deletes the old one, which would be
-  // wrong now.
-  keep(witness) {
-    return remember(this.name, btoa(String.fromCharCode(...witness))) || void remember(this.name);
-  }
-
   // Returns the number of writes in the inbox, and with `isAll` also those in the outbox.
   async waiting(isAll) {
     const tables = isAll ? [INBOX, 'outbox'] : [INBOX];
@@ -217,12 +205,6 @@ export class MemoryStore {
   }
   async posted() {
     return this.#inbox.splice(0);
-  }
-  witness() {
-    return undefined;
-  }
-  keep() {
-    return true;
   }
   async waiting() {
     return 0;

@@ -1,5 +1,5 @@
-//! A simulated browser, the host of a replica: it has a database with its history, a place for the
-//! witness, a connection, subscriptions, and the outcomes that the application got.
+//! A simulated browser, the host of a replica: it has a database with its history,
+//! a connection, subscriptions, and the outcomes that the application got.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,9 +18,10 @@ pub(super) struct Browser {
     /// Every state of the database, the current one last.
     pub(super) history: Vec<Database>,
     pub(super) commit: Option<Vec<StoredRecord>>,
-    pub(super) witness: Option<Witness>,
     pub(super) connection: Option<SessionGrant>,
     pub(super) flying: VecDeque<(RequestId, DataRequest)>,
+    /// The requests that name a past session.
+    past_sessions: BTreeMap<RequestId, SessionGrant>,
     watches: BTreeMap<Collection, Watch>,
     pub(super) outcomes: BTreeMap<WriteId, Vec<Outcome>>,
     pub(super) changed: BTreeSet<Place>,
@@ -35,15 +36,15 @@ struct Watch {
 
 impl Browser {
     pub(super) fn new(now: Now) -> Self {
-        let replica = Replica::load(Vec::new(), None, 1, &mut Vec::new()).unwrap();
+        let replica = Replica::load(Vec::new(), 1).unwrap();
         Self {
             replica,
             now,
             history: vec![Database::new()],
             commit: None,
-            witness: None,
             connection: None,
             flying: VecDeque::new(),
+            past_sessions: BTreeMap::new(),
             watches: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             changed: BTreeSet::new(),
@@ -72,8 +73,10 @@ impl Browser {
                 Effect::Commit(records) => {
                     assert!(self.commit.replace(records).is_none(), "two commits at once")
                 }
-                Effect::Keep(witness) => self.witness = Some(witness),
-                Effect::Send { request, body } => self.flying.push_back((request, body)),
+                Effect::Send { request, body, session } => {
+                    self.past_sessions.extend(session.map(|session| (request, session)));
+                    self.flying.push_back((request, body));
+                }
                 Effect::Watch { collection, cursor } => {
                     self.watches.insert(collection, Watch::from(cursor));
                 }
@@ -92,6 +95,7 @@ impl Browser {
     fn cut(&mut self) {
         self.connection = None;
         self.flying.clear();
+        self.past_sessions.clear();
         self.watches.clear();
     }
 
@@ -121,13 +125,14 @@ impl Browser {
         if self.connection.is_some() {
             return;
         }
-        let session = self.replica.session(self.now.wall);
-        let welcome = server.welcome(self.now.wall, session).or_else(|| {
-            self.give(Input::SessionRefused);
-            server.welcome(self.now.wall, self.replica.session(self.now.wall))
-        });
-        self.connection = welcome;
-        self.give(Input::Connected(welcome.expect("a fresh session is always granted")));
+        let welcome = loop {
+            match server.welcome(self.now.wall, self.replica.session(self.now.wall)) {
+                Some(welcome) => break welcome,
+                None => self.give(Input::SessionRefused),
+            }
+        };
+        self.connection = Some(welcome);
+        self.give(Input::Connected(welcome));
     }
 
     pub(super) fn disconnect(&mut self) {
@@ -177,15 +182,22 @@ impl Browser {
             key: key.clone(),
             value: Some(value.clone()),
         });
-        let mut effects = Vec::new();
-        self.replica = Replica::load(records.collect(), self.witness, 1, &mut effects).unwrap();
-        self.perform(effects);
+        self.replica = Replica::load(records.collect(), 1).unwrap();
+    }
+
+    /// Opens a copy of the browser's profile.
+    pub(super) fn copy(&self) -> Self {
+        let history = self.history.clone();
+        let mut copy = Self { history, last_write: self.last_write, ..Self::new(self.now) };
+        copy.restart(false, 0);
+        copy
     }
 
     /// Delivers the next request to the server. Returns whether there was one.
     pub(super) fn deliver(&mut self, server: &mut Server) -> bool {
         let Some((request, write)) = self.flying.pop_front() else { return false };
-        let response = server.serve(self.now.wall, self.connection.unwrap(), &write);
+        let session = self.past_sessions.remove(&request).or(self.connection).unwrap();
+        let response = server.serve(self.now.wall, session, &write);
         self.give(Input::Response { request, response });
         true
     }

@@ -61,27 +61,63 @@ fn a_click_on_a_crowded_counter_shows_once_whether_the_response_or_the_subscript
 }
 
 #[test]
-fn a_write_without_a_session_survives_a_reload_and_counts_again_only_if_its_response_was_lost() {
-    for (has_arrived, sum) in [(false, 11), (true, 12)] {
+fn an_addition_without_a_session_is_uncertain_once_its_response_is_lost() {
+    let losses: [fn(&mut Browser); 3] = [
+        |browser| browser.disconnect(),
+        |browser| browser.restart(false, 0),
+        |browser| {
+            let (request, _) = browser.flying.pop_front().unwrap();
+            let response = Err(RequestError::Unknown { acked: 1, needed: 2 });
+            browser.give(Input::Response { request, response });
+        },
+    ];
+    for lose_response in losses {
         let (mut server, mut browser) = crowded_by(add(10));
         let write = browser.write(&note(), add(1));
         refuse(&mut server, &mut browser);
-        if has_arrived {
-            server
-                .write(browser.now.wall, browser.connection.unwrap(), &browser.flying[0].1)
-                .unwrap();
-        }
-        browser.restart(false, 0);
-        assert_eq!(browser.view(&note()), Ok(View::Counter(11)));
+        server.write(browser.now.wall, browser.connection.unwrap(), &browser.flying[0].1).unwrap();
+        lose_response(&mut browser);
+        browser.write(&note(), add(100));
 
-        server.forget_sessions();
         browser.settle(&mut server);
-        assert_eq!(
-            (browser.view(&note()), on_server(&server)),
-            (Ok(View::Counter(sum)), View::Counter(sum))
-        );
-        assert_eq!(browser.outcomes[&write].last(), Some(&Outcome::AckedAtLeastOnce));
+        assert_eq!(on_server(&server), View::Counter(111));
+        assert_eq!(browser.view(&note()), Ok(View::Counter(111)));
+        assert_eq!(browser.outcomes[&write].last(), Some(&Outcome::GivenUp(Failure::Uncertain)));
     }
+}
+
+#[test]
+fn an_addition_that_a_subscription_has_brought_shows_once_after_a_reload() {
+    let (mut server, mut browser) = crowded_by(add(10));
+    browser.write(&note(), add(1));
+    refuse(&mut server, &mut browser);
+    server.write(browser.now.wall, browser.connection.unwrap(), &browser.flying[0].1).unwrap();
+    while browser.hear(&server) {}
+    browser.restart(true, 0);
+    assert_eq!(browser.view(&note()), Ok(View::Counter(11)));
+}
+
+#[test]
+fn a_bound_addition_that_may_be_stored_does_not_fall_back() {
+    let (mut server, mut browser) = crowded_by(add(10));
+    let write = browser.write(&note(), add(1));
+    browser.settle_store();
+    browser.disconnect();
+    browser.settle(&mut server);
+    assert_eq!(on_server(&server), View::Counter(10));
+    assert_eq!(browser.outcomes[&write].last(), Some(&Outcome::GivenUp(Failure::Uncertain)));
+}
+
+#[test]
+fn an_element_without_a_session_is_added_again_after_a_reload() {
+    let (mut server, mut browser) = crowded_by(element(1));
+    let write = browser.write(&note(), element(2));
+    refuse(&mut server, &mut browser);
+    browser.restart(false, 0);
+    server.forget_sessions();
+    browser.settle(&mut server);
+    assert_eq!(on_server(&server), set(&[1, 2]));
+    assert_eq!(browser.outcomes[&write].last(), Some(&Outcome::AckedAtLeastOnce));
 }
 
 #[test]

@@ -151,7 +151,6 @@ fn the_next_addition_does_not_deliver_a_part_of_a_patch_that_was_given_up() {
         assert_eq!(shown(&browser), "{}");
 
         browser.settle_store();
-        browser.restart(false, 0);
         write(&mut browser, vote("b"));
         browser.settle(&mut server);
         assert_eq!(json(&server.object(&note())), r#"{"b":true,"n":1}"#);

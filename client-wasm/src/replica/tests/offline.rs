@@ -106,7 +106,10 @@ fn an_offline_write_replaces_the_earlier_writes_of_its_session_after_the_clock_h
         phone.settle(&mut server);
 
         phone.now.wall.0 -= 25_000;
-        phone.restart(false, 0);
+        for _ in 0..3 {
+            phone.settle(&mut server);
+            phone.restart(false, 0);
+        }
         write(&mut phone, Operation::Delete);
         phone.settle(&mut server);
         assert_eq!(

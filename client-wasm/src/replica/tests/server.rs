@@ -7,7 +7,7 @@ use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, ContextKey, ContextKeys, Dot, EncodedContext};
 use shoal_protocol::client::{
-    ClientResponse, DataRequest, Got, OperateOnCopy, SessionGrant, Write, Written,
+    ClientResponse, DataRequest, Got, OperateOnCopy, SessionClaim, SessionGrant, Write, Written,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
@@ -47,23 +47,29 @@ impl Server {
     pub(super) fn welcome(
         &mut self,
         wall: WallTime,
-        session: Option<SessionGrant>,
+        session: Option<(SessionGrant, SessionClaim)>,
     ) -> Option<SessionGrant> {
-        if let Some(grant) = session {
-            return self.accepts(wall, grant).then_some(grant);
+        match session {
+            Some((grant, SessionClaim::InUse)) => {
+                return self.accepts(wall, grant).then_some(grant);
+            }
+            Some((grant, _)) if !self.knows(grant) => return None,
+            Some(_) | None => self.granted += 1,
         }
-        self.granted += 1;
         let last_day = u16::try_from(wall.day() + 30).unwrap();
-        Some(SessionGrant {
-            actor: Actor::session(last_day, self.granted),
-            mac: [0; 16],
-            lag_days: 0,
-        })
+        let actor = match session {
+            Some((grant, SessionClaim::Succeed)) => grant.actor.successor(last_day, self.granted),
+            Some(_) | None => Actor::session(last_day, (self.granted << 24) | self.granted),
+        };
+        Some(SessionGrant { actor, mac: [0; 16], lag_days: 0 })
+    }
+
+    fn knows(&self, grant: SessionGrant) -> bool {
+        grant.actor.0 & 0xff_ffff > self.known_from
     }
 
     fn accepts(&self, wall: WallTime, grant: SessionGrant) -> bool {
-        let number = grant.actor.0 & 0xffff_ffff_ffff;
-        number > self.known_from && wall.day() <= u64::from(grant.actor.expiry_day().unwrap()) + 60
+        self.knows(grant) && wall.day() <= u64::from(grant.actor.expiry_day().unwrap()) + 60
     }
 
     /// Stops accepting all existing sessions.

@@ -15,8 +15,7 @@ impl Rig {
             records.retain(|old| (old.table, &old.key) != (record.table, &record.key));
             records.extend(record.value.is_some().then_some(record));
         }
-        let mut next =
-            Self { tab: Tab::load(records, None, 1, &mut Vec::new()).unwrap(), ..Self::new() };
+        let mut next = Self { tab: Tab::load(records, 1).unwrap(), ..Self::new() };
         next.connect();
         next
     }

@@ -1,6 +1,6 @@
 //! Tests of levels and of confined keyspaces.
 
-use shoal_protocol::client::Written;
+use shoal_protocol::client::{SessionClaim, Written};
 use shoal_protocol::object::{Patch, own_total};
 use shoal_protocol::region::Area;
 
@@ -17,6 +17,7 @@ impl Rig {
             wall,
             features: Features::OWN,
             region: region.into(),
+            ticket: Default::default(),
         };
         self.act(|tab, out| tab.opened(now(), None, out));
         self.say(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome, out));
@@ -115,7 +116,7 @@ fn a_patched_counter_takes_a_new_session_in_another_region_and_other_keys_do_not
 
     rig.connect_in("us", old, now().wall);
     ack(&mut rig, old);
-    assert_eq!(rig.tab.replica().session(now().wall), None);
+    assert!(matches!(rig.tab.replica().session(now().wall), Some((_, SessionClaim::Succeed))));
     rig.connect_in("us", new, now().wall);
     assert_eq!(ack(&mut rig, new), 1);
 }

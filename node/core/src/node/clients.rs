@@ -25,6 +25,7 @@ mod pauses;
 mod policy;
 mod redirects;
 mod sessions;
+pub(super) mod tickets;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -136,9 +137,15 @@ impl Node {
         account.admit_request(now.instant, &call.request)?;
         authorized?;
 
+        let session = match call.session {
+            Some(earlier) => {
+                self.check_session(now, *earlier, &caller.principal)?;
+                earlier.actor
+            }
+            None => caller.session,
+        };
         let rights = caller.principal.rights.clone();
-        let call =
-            Call { session: caller.session, rights, account, deadline, request: call.request };
+        let call = Call { session, rights, account, deadline, request: call.request };
         self.check_available(now, &call)?;
         Ok(call)
     }

@@ -28,13 +28,17 @@ pub fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
 }
 
 /// Replaces the content of a file. After a crash, the file has either its old content or the new
-/// one.
+/// one, and the new one if this has returned.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_added_extension("new");
     let mut file = open(options().truncate(true).write(true), &new)?;
     file.write_all(bytes)?;
     file.sync_data()?;
-    fs::rename(&new, path)
+    fs::rename(&new, path)?;
+    // The new name is durable only when its directory is synced.
+    #[cfg(unix)]
+    File::open(path.with_file_name("."))?.sync_all()?;
+    Ok(())
 }
 
 /// Creates a directory, and the directories above it, if they do not exist.

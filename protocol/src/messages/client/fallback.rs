@@ -10,8 +10,8 @@
 //!    `Fallback::reports_first` picks the error.
 //!
 //! A sender that has read the key and found it crowded begins at step 2.
-//! Invariants: an addition counts twice only if its key is crowded and an attempt had an unknown
-//! outcome. A write that may be stored is never reported as refused.
+//! Invariants: an addition that may be stored never changes its form, because it would count twice.
+//! A write that may be stored is never reported as refused.
 //! Source: docs/design/data-model.md#crowded-keys and docs/design/data-model.md#timestamps.
 
 use super::{Operate, Written};
@@ -41,11 +41,12 @@ impl Fallback {
         operation: &Operation,
         may_be_stored: bool,
     ) -> Option<Self> {
+        let may_have_added = may_be_stored && !operation.additions().is_empty();
         if let RequestError::Superseded { hlc } = refusal {
-            let may_have_added = may_be_stored && !operation.additions().is_empty();
             return Some(if may_have_added { Self::KeepDate } else { Self::DateAfter(*hlc) });
         }
-        matches!(refusal, RequestError::Crowded).then_some(Self::WithoutSession)
+        (matches!(refusal, RequestError::Crowded) && !may_have_added)
+            .then_some(Self::WithoutSession)
     }
 
     /// Returns whether a write that failed in both forms reports the error of the first. A refusal
@@ -86,7 +87,7 @@ mod tests {
     const ADD: Operation = Operation::CounterAdd { by: 1 };
 
     #[test]
-    fn an_addition_that_may_be_stored_changes_its_form_only_at_a_crowded_key() {
+    fn an_addition_that_may_be_stored_never_changes_its_form() {
         let superseded = RequestError::Superseded { hlc: Hlc(7) };
         assert_eq!(Fallback::after(&superseded, &ADD, true), Some(Fallback::KeepDate));
         assert_eq!(Fallback::after(&superseded, &ADD, false), Some(Fallback::DateAfter(Hlc(7))));
@@ -94,10 +95,13 @@ mod tests {
             Fallback::after(&superseded, &Operation::Enable, true),
             Some(Fallback::DateAfter(Hlc(7)))
         );
-        assert_eq!(
-            Fallback::after(&RequestError::Crowded, &ADD, true),
-            Some(Fallback::WithoutSession)
-        );
+        assert_eq!(Fallback::after(&RequestError::Crowded, &ADD, true), None);
+        for (operation, may_be_stored) in [(ADD, false), (Operation::Enable, true)] {
+            assert_eq!(
+                Fallback::after(&RequestError::Crowded, &operation, may_be_stored),
+                Some(Fallback::WithoutSession)
+            );
+        }
         assert_eq!(Fallback::after(&RequestError::DiskFull, &ADD, false), None);
     }
 

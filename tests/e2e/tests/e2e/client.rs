@@ -254,6 +254,25 @@ async fn a_stored_session_continues_in_the_next_process() {
 }
 
 #[tokio::test]
+async fn clones_of_a_stored_session_that_run_at_once_lose_no_addition() {
+    let (cluster, client) = start().await;
+    let hits = app(&client).await.collection("c").unwrap().counter("hits").unwrap();
+    hits.add(1).await.unwrap();
+    let stored = client.suspend().unwrap();
+
+    let url = cluster.url();
+    let run_clone = async |by| {
+        let clone = Client::builder().session(stored.clone()).connect(&url).await.unwrap();
+        let hits = app(&clone).await.collection("c").unwrap().counter("hits").unwrap();
+        hits.add(by).await.unwrap();
+        clone.suspend().unwrap().grant() == stored.grant()
+    };
+    let continued: [bool; 3] = tokio::join!(run_clone(10), run_clone(100), run_clone(1_000)).into();
+    assert_eq!(continued.iter().filter(|has_continued| **has_continued).count(), 1);
+    assert_eq!(hits.read().await.unwrap(), 1_111);
+}
+
+#[tokio::test]
 async fn each_kind_of_error_has_its_own_code() {
     let (cluster, client) = start().await;
     let other = Cluster::start_empty(1).await.unwrap();

@@ -2,7 +2,8 @@
 //! watches, against real nodes.
 //!
 //! Shape: two browsers write to a keyspace of their own while the faults of the history happen.
-//! They go offline, also for days, and reload from their stores, which can be rolled back. `device`
+//! They go offline, also for days, and reload from their stores, which can be restored or
+//! cloned. `device`
 //! is what a browser gives to its tab, `link` is its connection, and `ledger` has what the pages
 //! wrote and were told. When the faults end, both go offline. They return after all other checks,
 //! so in a history of days the cluster has purged the tombstones that they missed.
@@ -19,6 +20,7 @@ mod visit;
 use std::ops::Range;
 use std::time::Duration;
 
+use shoal_core::rules::Rule;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{Get, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec};
 use shoal_protocol::object::{Limits, Object, View};
@@ -29,6 +31,7 @@ use self::ledger::{BrowserLedger, view};
 use self::visit::Visit;
 use super::Sim;
 use super::dice::Dice;
+use super::mutant::Mutant;
 use super::paper::quiet_with;
 use super::stage::USUAL;
 use super::world::{Outcome, World};
@@ -61,13 +64,15 @@ struct BrowserContext<'a> {
 /// first one with findings. With `is_crowded`, a key has room for only one session, so that further
 /// writers must write without theirs. Returns the world, which has the findings and the metrics.
 #[must_use]
-pub fn on_a_quiet_cluster(seeds: Range<u64>, is_crowded: bool) -> World {
+pub fn on_a_quiet_cluster(seeds: Range<u64>, is_crowded: bool, mutant: Option<Mutant>) -> World {
+    Rule::break_only(mutant.and_then(Mutant::rule));
     let mut sim = quiet_with(3, 0, |scenario| {
         scenario.keyspaces[0].1 = USUAL;
         if is_crowded {
             scenario.limits.crowd_sessions_max = 1;
         }
     });
+    sim.world.mutant = mutant;
     assert!(sim.wait_until_serving(), "the cluster does not form");
     let keyspace = sim.make_browsers_keyspace().expect("a quiet cluster creates a keyspace");
     for seed in seeds {
@@ -88,7 +93,15 @@ pub fn on_a_quiet_cluster(seeds: Range<u64>, is_crowded: bool) -> World {
 impl Browsers {
     /// Lets a browser handle the end of an attempt, if there is one, and do all that is due.
     pub(super) fn drive(&mut self, world: &mut World, index: usize, ended: Option<(u64, Outcome)>) {
-        self.visits[index].drive(&mut BrowserContext { world, ledger: &mut self.ledger }, ended);
+        let mut cx = BrowserContext { world, ledger: &mut self.ledger };
+        self.visits[index].drive(&mut cx, ended);
+
+        // Only the first browser becomes a clone, because it holds all that the second one does.
+        let [first, second] = &mut self.visits;
+        if std::mem::take(&mut first.wants_clone) {
+            first.device.become_clone_of(&mut cx, &second.device);
+            first.drive(&mut cx, None);
+        }
     }
 
     /// Ends the users' steps. The browsers stay online or offline from now on.

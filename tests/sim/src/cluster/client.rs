@@ -7,6 +7,7 @@
 
 mod begin;
 mod page;
+mod stored;
 mod verdict;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use shoal_protocol::object::{Object, Operation, View};
 use shoal_protocol::time::Now;
 
 use self::page::Floors;
+use self::stored::StoredSessions;
 use self::verdict::judge;
 use super::history::{Fate, History, Write};
 use super::mutant::Mutant;
@@ -35,6 +37,7 @@ pub(super) struct Client {
     skew_ms: i64,
     sessions: BTreeMap<Actor, Session>,
     current: Option<Actor>,
+    stored: StoredSessions,
     budget: RetryBudget,
     running: BTreeMap<u64, Running>,
     /// Attempt -> operation.
@@ -119,6 +122,7 @@ impl Client {
             skew_ms,
             sessions: BTreeMap::new(),
             current: None,
+            stored: StoredSessions::default(),
             budget: RetryBudget::default(),
             running: BTreeMap::new(),
             attempts: BTreeMap::new(),
@@ -154,9 +158,7 @@ impl Client {
             return;
         }
         let after = if self.current.is_none() {
-            let node = world.dice.index(world.nodes());
-            let attempt = self.fresh();
-            world.send_request(self.index, node, attempt, ClientMessage::Hello);
+            self.greet(world);
             world.dice.millis((50, 400))
         } else {
             if self.running.len() < RUNNING_MAX {
@@ -183,11 +185,7 @@ impl Client {
         outcome: Outcome,
     ) {
         let end = match outcome {
-            Outcome::Welcome(welcome) => {
-                self.sessions.insert(welcome.session.actor, Session::new(welcome.session));
-                self.current = Some(welcome.session.actor);
-                return;
-            }
+            Outcome::Welcome(welcome) => return self.on_welcome(world, attempt, &welcome),
             Outcome::Response(Ok(response)) => {
                 if let Some(running) =
                     self.attempts.remove(&attempt).and_then(|op| self.running.remove(&op))

@@ -47,6 +47,8 @@ pub enum Mutant {
     PutsConsumeEdits,
     /// A browser loses its outbox when it reloads.
     OutboxNotStored,
+    /// A browser that has loaded its store mints under a session of an earlier page.
+    SessionReused,
     /// The watch of a browser reports no deleted keys.
     DeletesNotWatched,
     /// The nodes break this rule.
@@ -67,12 +69,11 @@ impl Mutant {
         let expiry =
             [Rule::ExpiryIsAWrite, Rule::LapsedValuesAreNotShown, Rule::LapsedValuesDecideNothing];
         let rules = rules.chain(Rule::TRANSACTIONS).chain(Rule::PURGE).chain(expiry);
-        Self::OUTSIDE
-            .into_iter()
-            .chain(rules.chain(Rule::REGIONS).chain(Rule::LOADS).map(Self::Breaks))
+        let rules = rules.chain(Rule::REGIONS).chain(Rule::LOADS).chain(Rule::SESSIONS);
+        Self::OUTSIDE.into_iter().chain(rules.map(Self::Breaks))
     }
 
-    const OUTSIDE: [Self; 20] = [
+    const OUTSIDE: [Self; 21] = [
         Self::AckBeforeSync,
         Self::QuorumOfOne,
         Self::SkipCovered,
@@ -92,6 +93,7 @@ impl Mutant {
         Self::NothingOvertaken,
         Self::PutsConsumeEdits,
         Self::OutboxNotStored,
+        Self::SessionReused,
         Self::DeletesNotWatched,
     ];
 }

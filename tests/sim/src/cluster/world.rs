@@ -34,7 +34,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use shoal_core::node::{Effect, Input, Parcel as GossipParcel, Principal};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientCall, ClientResponse, SessionGrant, Status, Welcome};
+use shoal_protocol::client::{
+    ClientCall, ClientResponse, SessionClaim, SessionGrant, Status, Welcome,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{LayoutId, NodeId, RequestId};
 use shoal_protocol::object::{Limits, Object};
@@ -151,8 +153,8 @@ struct MessageToNode {
 pub enum ClientMessage {
     /// Asks for a new session.
     Hello,
-    /// Asks to continue a session.
-    Resume(SessionGrant),
+    /// Presents a session.
+    Resume(SessionGrant, SessionClaim),
     /// Sends a request on the connection of a session.
     Call(SessionGrant, Box<ClientCall>),
 }

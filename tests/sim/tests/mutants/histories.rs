@@ -1,5 +1,6 @@
 //! Mutants of requests and repair, in random histories.
 
+use shoal_core::rules::Rule;
 use shoal_sim::cluster::mutant::Mutant;
 use shoal_sim::cluster::{Options, run};
 
@@ -27,6 +28,16 @@ mutants! {
     responding_twice_is_seen: RespondTwice;
     never_responding_is_seen: NeverRespond;
     waiting_for_a_node_that_stays_away_is_seen: WaitForAll;
+}
+
+#[test]
+fn a_restored_client_that_continues_its_session_is_seen() {
+    is_seen(Mutant::Breaks(Rule::TicketsAreRedeemedOnce));
+}
+
+#[test]
+fn a_ticket_that_another_node_redeems_is_seen() {
+    is_seen(Mutant::Breaks(Rule::TicketsNameTheirProcess));
 }
 
 /// Limit on the histories in which a mutant must be noticed.

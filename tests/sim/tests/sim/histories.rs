@@ -205,6 +205,12 @@ fn a_write_to_a_crowded_key_counts_twice_only_after_an_unknown_outcome() {
 }
 
 #[test]
+fn a_client_that_is_restored_from_an_older_session_loses_no_write() {
+    let events = ["sessions continued", "clients restored"];
+    cover(2_000..2_200, [1, 4, 20], Options::default(), &events);
+}
+
+#[test]
 fn numbered_writes_have_the_same_result_as_if_each_was_sent_once() {
     let events = ["numbered writes", "numbered repeats", "numbered writes fallen back"];
     cover((1_202..2_000).step_by(5), [1, 4, 20], Options::default(), &events);

@@ -5,11 +5,14 @@
 //! writes for the same. So a node chooses a random actor, and adds a keyed hash (MAC) that binds it
 //! to the caller's name. Every node can check that hash, and none has to store anything.
 //!
+//! A session that a client has stored may have copies. `shoal_protocol::client::SessionClaim` says
+//! how at most one of them goes on with it.
+//!
 //! Source: docs/design/data-model.md#actors.
 
 use constant_time_eq::constant_time_eq_16;
 use rand_core::Rng;
-use shoal_protocol::client::{ClientHello, PROTOCOL_VERSIONS, SessionGrant, Welcome};
+use shoal_protocol::client::{ClientHello, PROTOCOL_VERSIONS, SessionClaim, SessionGrant, Welcome};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::Actor;
@@ -18,6 +21,7 @@ use shoal_protocol::time::{Day, Now};
 use crate::cluster::metadata::SessionKey;
 use crate::coordinator::session_lives;
 use crate::node::{Node, Principal};
+use crate::rules::Rule;
 
 impl Node {
     /// Responds to a client's hello: confirms the session that it names, or grants a new one.
@@ -44,7 +48,7 @@ impl Node {
         }
 
         let session = match hello.session {
-            Some(brought) => self.check_session(now, brought, principal).map(|()| brought)?,
+            Some(brought) => self.claim_session(now, brought, hello.claim, principal)?,
             None => self.grant_session(now, principal)?,
         };
         Ok(Welcome {
@@ -55,7 +59,36 @@ impl Node {
             wall: now.wall,
             features: Features::OWN,
             region: self.cluster.metadata.region().to_owned(),
+            ticket: self.tickets.issue(),
         })
+    }
+
+    /// Returns the session for a client that has brought one.
+    fn claim_session(
+        &mut self,
+        now: Now,
+        brought: SessionGrant,
+        claim: SessionClaim,
+        principal: &Principal,
+    ) -> Result<SessionGrant, RequestError> {
+        match claim {
+            SessionClaim::InUse => self.check_session(now, brought, principal).map(|()| brought),
+            SessionClaim::Suspended(ticket) => {
+                self.check_session(now, brought, principal)?;
+                if self.tickets.redeem(ticket, brought.actor) {
+                    Ok(brought)
+                } else {
+                    self.grant_session(now, principal)
+                }
+            }
+            SessionClaim::Replace | SessionClaim::Succeed => {
+                self.check_grant(now, brought, principal)?;
+                let is_related =
+                    claim == SessionClaim::Succeed && !Rule::SuccessorsAreRelated.is_broken();
+                let predecessor = is_related.then_some(brought.actor);
+                self.grant_after(now, predecessor, principal)
+            }
+        }
     }
 
     /// Checks the session that a caller has brought.
@@ -69,6 +102,19 @@ impl Node {
         grant: SessionGrant,
         principal: &Principal,
     ) -> Result<(), RequestError> {
+        // After the last day on which a session may make new writes, it can still retry earlier
+        // ones for some days.
+        let today = self.check_grant(now, grant, principal)?;
+        session_lives(grant.actor, today)
+    }
+
+    /// Checks that this cluster has granted a session to the principal. Returns the present day.
+    fn check_grant(
+        &self,
+        now: Now,
+        grant: SessionGrant,
+        principal: &Principal,
+    ) -> Result<Day, RequestError> {
         let (key, today) = self.session_key(now)?;
         if !constant_time_eq_16(&grant.mac, &mac(&key, grant.actor, principal)) {
             // A client that has only lost its token should log in again and keep its session. After
@@ -81,9 +127,7 @@ impl Node {
                 RequestError::SessionExpired
             });
         }
-        // After the last day on which a session may make new writes, it can still retry earlier
-        // ones for some days.
-        session_lives(grant.actor, today)
+        Ok(today)
     }
 
     /// Grants a new session.
@@ -95,8 +139,23 @@ impl Node {
         now: Now,
         principal: &Principal,
     ) -> Result<SessionGrant, RequestError> {
+        self.grant_after(now, None, principal)
+    }
+
+    /// Grants a new session, in the family of `predecessor` if there is one.
+    fn grant_after(
+        &mut self,
+        now: Now,
+        predecessor: Option<Actor>,
+        principal: &Principal,
+    ) -> Result<SessionGrant, RequestError> {
         let (key, today) = self.session_key(now)?;
-        let actor = Actor::session(today.plus(Actor::BIND_DAYS).0, self.rng.next_u64());
+        let expiry_day = today.plus(Actor::BIND_DAYS).0;
+        let random = self.rng.next_u64();
+        let actor = match predecessor {
+            Some(predecessor) => predecessor.successor(expiry_day, random),
+            None => Actor::session(expiry_day, random),
+        };
         let lag_days = Day::of(now.wall).0.saturating_sub(today.0);
         Ok(SessionGrant { actor, mac: mac(&key, actor, principal), lag_days })
     }

@@ -129,6 +129,7 @@ impl Rig {
             access_token: None,
             software,
             features: Features::OWN,
+            claim: shoal_protocol::client::SessionClaim::InUse,
         };
         let mut bytes = BytesMut::from(prefix);
         write_frame(&mut bytes, FrameKind::Hello, RequestId(0), |out| {

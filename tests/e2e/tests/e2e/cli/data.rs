@@ -159,8 +159,30 @@ fn successive_commands_share_one_session() {
     let sessions = std::fs::read_dir(dev.place.path("state/shoal")).unwrap().flatten();
     let names: Vec<_> = sessions.map(|entry| entry.file_name().into_string().unwrap()).collect();
     assert_eq!(names.iter().filter(|name| name.ends_with(".session")).count(), 1, "{names:?}");
+    let name = names.iter().find(|name| name.ends_with(".session")).unwrap();
+    let bytes = std::fs::read(dev.place.path("state/shoal").join(name)).unwrap();
+    assert_eq!(shoal_client::session::StoredSession::decode(&bytes).unwrap().last_dot(), 3);
     dev.run(&["--sessionless", "counter", "add", "app/t/n"]).ok();
     assert_eq!(dev.run(&["counter", "get", "app/t/n"]).ok(), "4\n");
+}
+
+#[test]
+fn commands_lose_nothing_after_their_state_directory_was_restored() {
+    let dev = Dev::start();
+    dev.run(&["counter", "add", "app/t/n"]).ok();
+    let files = std::fs::read_dir(dev.place.path("state/shoal")).unwrap().flatten();
+    let copies: Vec<_> =
+        files.map(|file| (file.path(), std::fs::read(file.path()).unwrap())).collect();
+    dev.run(&["counter", "add", "app/t/n", "50"]).ok();
+    dev.run(&["put", "docs/orders/1", r#"{"state":"open"}"#, "--document"]).ok();
+
+    for (path, bytes) in copies {
+        std::fs::write(path, bytes).unwrap();
+    }
+    dev.run(&["counter", "add", "app/t/n", "3"]).ok();
+    dev.run(&["patch", "docs/orders/1", r#"{"state":"paid"}"#]).ok();
+    assert_eq!(dev.run(&["counter", "get", "app/t/n"]).ok(), "54\n");
+    assert_eq!(json_of(&dev.run(&["get", "docs/orders/1"]).ok())["state"], "paid");
 }
 
 #[test]

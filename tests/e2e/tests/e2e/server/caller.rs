@@ -339,6 +339,7 @@ pub(super) fn client_hello(versions: (u16, u16)) -> ClientHello {
         access_token: None,
         software: "test".to_owned(),
         features: Features::OWN,
+        claim: shoal_protocol::client::SessionClaim::InUse,
     }
 }
 

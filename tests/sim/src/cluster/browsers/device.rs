@@ -1,17 +1,17 @@
 //! A device: the host of a `Tab`. It has a database and a connection, and performs the tab's
-//! actions. It also keeps the *witness*, a record outside the database by which the tab detects
-//! that the database was rolled back.
+//! actions.
 //!
-//! Faults: a commit fails, or is cut short by a reload; the database is rolled back; the witness is
-//! lost; a write is refused. Rule, on a quiet cluster: neither a commit nor the acknowledgement of
-//! a bound write changes what the page shows.
+//! Faults: a commit fails, or is cut short by a reload; the profile is restored, or replaced by a
+//! clone of the other browser's; a write is refused. Rule, on a quiet cluster: neither a commit nor
+//! the acknowledgement of a bound write changes what the page shows.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use shoal_client_wasm::replica::{Collection, Input, KeyRange, StoredRecord, Table, Witness};
+use bytes::Bytes;
+use shoal_client_wasm::replica::{Collection, Input, KeyRange, StoredRecord, Table};
 use shoal_client_wasm::tab::{Action, QueryError, SubscriptionState, Tab};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientResponse, KeyspaceInfo};
+use shoal_protocol::client::{ClientResponse, KeyspaceInfo, SessionGrant};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::View;
 use shoal_protocol::time::{Instant, Now};
@@ -38,9 +38,10 @@ pub(super) struct BrowserDevice {
     link: Option<BrowserLink>,
     /// Whether the tab has reported that its node is outside of the keyspace's regions.
     must_move: bool,
+    first_session: Option<SessionGrant>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct BrowserStore {
     /// The durable commits, in order.
     commits: Vec<Vec<StoredRecord>>,
@@ -48,7 +49,41 @@ struct BrowserStore {
     running: Option<(Instant, Vec<StoredRecord>)>,
     /// Whether a commit has begun, and neither it nor its repetition is durable.
     is_behind: bool,
-    witness: Option<Witness>,
+    /// The deltas that were sent and are not acknowledged, so that a read may not show them. Each
+    /// has the number of commits before it was first sent.
+    unacked: BTreeMap<Bytes, usize>,
+    /// A copy with fewer commits cannot recognize some of the later writes, such as those without a
+    /// session.
+    recognizes_from: usize,
+}
+
+impl BrowserStore {
+    /// Returns the records after so many commits.
+    fn records(&self, commits_count: usize, mutant: Option<Mutant>) -> Vec<StoredRecord> {
+        let mut latest = BTreeMap::new();
+        for record in self.commits[..commits_count].iter().flatten() {
+            if record.table != Table::Outbox || mutant != Some(Mutant::OutboxNotStored) {
+                latest.insert((record.table, &record.key), record);
+            }
+        }
+        latest.into_values().filter(|record| record.value.is_some()).cloned().collect()
+    }
+
+    /// Returns whether a copy after so many commits has open entries.
+    fn has_open_entries(&self, commits_count: usize) -> bool {
+        let tab = Tab::load(self.records(commits_count, None), 0);
+        tab.expect("a tab can load its store").replica().pending_count() > 0
+    }
+
+    /// Notes that a write is sent.
+    fn note_sent(&mut self, delta: Option<Bytes>) {
+        let commits_count = self.commits.len();
+        if let Some(delta) = delta {
+            self.unacked.entry(delta).or_insert(commits_count);
+        } else {
+            self.recognizes_from = self.recognizes_from.max(commits_count);
+        }
+    }
 }
 
 impl BrowserDevice {
@@ -60,8 +95,7 @@ impl BrowserDevice {
         held: Vec<Collection>,
         mut dice: Dice,
     ) -> Self {
-        let tab = Tab::load(Vec::new(), None, dice.number(), &mut Vec::new())
-            .expect("an empty store can be loaded");
+        let tab = Tab::load(Vec::new(), dice.number()).expect("an empty store can be loaded");
         let mut device = Self {
             index,
             dice,
@@ -73,6 +107,7 @@ impl BrowserDevice {
             store: BrowserStore::default(),
             link: None,
             must_move: false,
+            first_session: None,
         };
         device.hold(cx);
         device
@@ -128,7 +163,12 @@ impl BrowserDevice {
 
     pub(super) fn connect(&mut self, cx: &mut BrowserContext<'_>) {
         let node = self.dice.index(cx.world.nodes());
-        self.link = Some(BrowserLink::new(cx.world.now, FIRST_CLIENT + self.index, node));
+        self.link = Some(BrowserLink::new(
+            cx.world.now,
+            FIRST_CLIENT + self.index,
+            node,
+            self.first_session,
+        ));
         self.act(cx, |tab, now, out| tab.opened(now, None, out));
     }
 
@@ -167,6 +207,20 @@ impl BrowserDevice {
         // Only the response to a write without a session has a delta. It lets the changes of others
         // show again.
         let is_exact_ack = matches!(&outcome, Outcome::Response(Ok(ClientResponse::Written(written))) if written.delta.is_empty());
+        // In a history of days, the session of an acknowledged write is soon purged from its key.
+        if is_exact_ack
+            && cx.ledger.backdrop != Backdrop::Days
+            && let Some(delta) = link.delta_of(attempt)
+        {
+            self.store.unacked.remove(delta);
+        }
+        if let Outcome::Welcome(welcome) = &outcome {
+            self.first_session.get_or_insert(welcome.session);
+            // The commit after the running one stores the new session.
+            if link.begins_family {
+                self.store.recognizes_from = self.store.commits.len() + 2;
+            }
+        }
         let Some(frame) = link.receive(cx.world, attempt, outcome) else {
             return self.disconnect(cx);
         };
@@ -215,45 +269,52 @@ impl BrowserDevice {
             self.store.commits.push(records);
         }
         self.store.is_behind = false;
-        self.trace(cx, "reloads", || {
-            format!("{} commits, {:?}", self.store.commits.len(), self.store.witness)
-        });
+        self.trace(cx, "reloads", || format!("{} commits", self.store.commits.len()));
 
-        let mut latest = BTreeMap::new();
-        for record in self.store.commits.iter().flatten() {
-            if record.table != Table::Outbox || cx.world.mutant != Some(Mutant::OutboxNotStored) {
-                latest.insert((record.table, &record.key), record);
-            }
-        }
-        let records: Vec<StoredRecord> =
-            latest.into_values().filter(|record| record.value.is_some()).cloned().collect();
-        let mut actions = Vec::new();
-        self.tab = Tab::load(records, self.store.witness, self.dice.number(), &mut actions)
-            .expect("a tab can load its store");
-        self.perform(cx, actions);
+        let records = self.store.records(self.store.commits.len(), cx.world.mutant);
+        self.tab = Tab::load(records, self.dice.number()).expect("a tab can load its store");
         self.hold(cx);
     }
 
-    /// Reloads from an earlier state of the database. Without a witness, no replica could notice
-    /// that.
+    /// Reloads from an earlier state of the whole profile.
+    ///
+    /// A copy with open entries can only ask the cluster whether they were sent. So that is not
+    /// restored across a write which the cluster may not show; the limit is in `replica/copies.rs`.
     pub(super) fn roll_back(&mut self, cx: &mut BrowserContext<'_>) {
-        if self.store.witness.is_some() {
-            cx.world.count("browser stores rolled back");
-            let kept_count = self.store.commits.len().saturating_sub(1 + self.dice.index(11));
-            self.store.commits.truncate(kept_count);
-            self.store.running = None;
-            cx.ledger.roll_back(self.index);
-            self.reload(cx);
+        let kept_count = self.store.commits.len().saturating_sub(1 + self.dice.index(11));
+        let has_open_entries = self.store.has_open_entries(kept_count);
+        let shows_later_writes = self.store.recognizes_from <= kept_count
+            && self.store.unacked.values().all(|at| *at <= kept_count);
+        if has_open_entries && !shows_later_writes {
+            return;
         }
+
+        cx.world.count("browser stores rolled back");
+        if has_open_entries {
+            cx.world.count("browser stores rolled back to open entries");
+        }
+        self.store.commits.truncate(kept_count);
+        for at in self.store.unacked.values_mut().chain([&mut self.store.recognizes_from]) {
+            *at = kept_count.min(*at);
+        }
+        self.store.running = None;
+        cx.ledger.roll_back(self.index);
+        self.reload(cx);
     }
 
-    /// Reloads without the witness, if the database is up to date.
-    pub(super) fn lose_witness(&mut self, cx: &mut BrowserContext<'_>) {
-        if !self.store.is_behind {
-            cx.world.count("browser witnesses lost");
-            self.store.witness = None;
-            self.reload(cx);
+    /// Reloads from a clone of the profile of `original`, which goes on running. That must have no
+    /// open entries, because both could send them at the same moment.
+    pub(super) fn become_clone_of(&mut self, cx: &mut BrowserContext<'_>, original: &Self) {
+        if original.store.has_open_entries(original.store.commits.len()) {
+            return;
         }
+
+        cx.world.count("browser stores cloned");
+        self.store = BrowserStore { running: None, ..original.store.clone() };
+        // A restore from before the cloning would bring entries that the original may yet send.
+        self.store.recognizes_from = self.store.commits.len();
+        cx.ledger.roll_back(self.index);
+        self.reload(cx);
     }
 
     /// Widens, narrows or moves the range. Keys are the names of their types, from `Counter` to
@@ -346,13 +407,13 @@ impl BrowserDevice {
                     );
                     self.store.is_behind = true;
                 }
-                Action::Keep(witness) => self.store.witness = Some(witness),
                 Action::Send(frame) => {
                     let refuses = self.has_faults && self.dice.percent(3);
-                    if let Some(link) = &mut self.link
-                        && let Some(refusal) = link.send(cx.world, &frame, refuses)
-                    {
+                    let Some(link) = &mut self.link else { continue };
+                    if let Some(refusal) = link.send(cx.world, &frame, refuses) {
                         self.tab.received(now, &refusal, &mut further);
+                    } else if link.is_write(link.last_attempt()) {
+                        self.store.note_sent(link.delta_of(link.last_attempt()).cloned());
                     }
                 }
                 Action::HangUp(_) => self.close_link(cx),

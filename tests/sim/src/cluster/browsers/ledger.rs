@@ -99,7 +99,7 @@ pub(super) fn collections(keyspace: KeyspaceId, seed: u64) -> [Collection; 2] {
 }
 
 impl BrowserLedger {
-    /// Draws the keys. Crowded ones have no counters, because their additions may count twice.
+    /// Draws the keys.
     pub(super) fn draw(
         dice: &mut Dice,
         collections: &[Collection; 2],
@@ -107,9 +107,6 @@ impl BrowserLedger {
         is_crowded: bool,
     ) -> Self {
         let mut drawn = dice.shuffled(KEYS.to_vec());
-        drawn.retain(|(_, kind)| {
-            !is_crowded || matches!(kind, DataType::Set | DataType::Register | DataType::Flag)
-        });
         drawn.truncate(dice.pick(&[2, 4, KEYS.len()]));
         let keys = drawn.into_iter().map(|(collection, kind)| {
             let Collection { keyspace, name } = collections[collection].clone();
@@ -134,7 +131,7 @@ impl BrowserLedger {
     }
 
     /// Draws and records a write of a page that shows `shown`; `None` if the key has used all its
-    /// items.
+    /// items, or does not take this write.
     pub(super) fn draw_write(
         &mut self,
         dice: &mut Dice,
@@ -147,6 +144,11 @@ impl BrowserLedger {
         let item: i64 = (count < ITEMS_MAX).then(|| 1 << (2 * count))?;
         let (operation, removes) = record.kind.draw(dice, item, shown.unwrap_or(&View::Absent));
         let is_document = record.kind == DataType::Document;
+        // Writers without a session share the running total of a node. A reset after such a write
+        // also takes the additions of others in that total, which the ledger cannot foresee.
+        if self.is_crowded && record.kind.has_counter() && removes.is_some() {
+            return None;
+        }
 
         let mut may_remove = removes.unwrap_or(0);
         if removes.is_some() {
@@ -229,7 +231,10 @@ impl BrowserLedger {
     /// Checks what a page shows at any moment.
     pub(super) fn check_copy(&self, key: usize, shown: &View) -> Result<(), String> {
         let record = &self.keys[key];
-        let halves = if self.backdrop == Backdrop::Quiet { record.halves(shown) } else { 0 };
+        // Writers without a session share the running total of a node, which can arrive apart from
+        // the other fields of their patches.
+        let is_whole = self.backdrop == Backdrop::Quiet && !self.is_crowded;
+        let halves = if is_whole { record.halves(shown) } else { 0 };
         record.report(shown, &[(TWICE, items(shown) & !record.all()), (HALF, halves)])
     }
 
@@ -241,9 +246,12 @@ impl BrowserLedger {
         let removed = self.union(key, PageWrite::has_happened, |write| write.removes);
         let refused = self.union(key, |write| write.told == Promise::Refused, |write| write.adds);
         let may_be_gone = self.union(key, |_| true, |write| write.may_remove);
-        // A second attempt without a session adds its item again.
-        let may_return =
-            if self.is_crowded { Items::MAX } else { record.uncertain | record.halved };
+        // A second attempt without a session adds its element or value again, but no amount.
+        let may_return = if self.is_crowded && !record.kind.has_counter() {
+            Items::MAX
+        } else {
+            record.uncertain | record.halved
+        };
         // A removal by dates leaves the elements that are dated ahead, but takes a total that their
         // session has raised since (docs/reference/guarantees.md).
         let halves =
@@ -293,6 +301,10 @@ impl BrowserKey {
 }
 
 impl DataType {
+    const fn has_counter(self) -> bool {
+        matches!(self, Self::Counter | Self::Map | Self::Document)
+    }
+
     /// Draws an operation, which may add `item`. If it is one that removes, also returns those
     /// items of `shown`.
     fn draw(self, dice: &mut Dice, item: i64, shown: &View) -> (Operation, Option<Items>) {

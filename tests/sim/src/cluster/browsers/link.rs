@@ -4,13 +4,13 @@
 //! Shape: that network loses single messages, which a real connection does not. So a link counts as
 //! broken when a response is overdue. Requests of a closed link can still arrive.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use shoal_protocol::client::{
-    ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, SessionGrant,
+    ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, SessionClaim, SessionGrant,
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
@@ -30,13 +30,22 @@ pub(super) struct BrowserLink {
     session: Option<SessionGrant>,
     /// The request of each attempt without a response, and when that is overdue.
     in_flight: BTreeMap<u64, (RequestId, Instant)>,
-    /// The attempts that were writes.
-    writes: BTreeSet<u64>,
+    /// The attempts that were writes, each with its delta if it was bound.
+    writes: BTreeMap<u64, Option<Bytes>>,
+    /// The first session of the device, for `Mutant::SessionReused`.
+    first_session: Option<SessionGrant>,
     last_attempt: u64,
+    /// Whether the hello has asked for a session that is not related to the stored one.
+    pub(super) begins_family: bool,
 }
 
 impl BrowserLink {
-    pub(super) const fn new(now: Instant, client: usize, node: usize) -> Self {
+    pub(super) const fn new(
+        now: Instant,
+        client: usize,
+        node: usize,
+        first_session: Option<SessionGrant>,
+    ) -> Self {
         // Links begin milliseconds apart, so a late response to an earlier link names no attempt of
         // this one.
         Self {
@@ -44,8 +53,10 @@ impl BrowserLink {
             node,
             session: None,
             in_flight: BTreeMap::new(),
-            writes: BTreeSet::new(),
+            writes: BTreeMap::new(),
+            first_session,
             last_attempt: now.0,
+            begins_family: false,
         }
     }
 
@@ -54,7 +65,17 @@ impl BrowserLink {
     }
 
     pub(super) fn is_write(&self, attempt: u64) -> bool {
-        self.writes.contains(&attempt)
+        self.writes.contains_key(&attempt)
+    }
+
+    /// Returns the delta of an attempt that was a bound write.
+    pub(super) fn delta_of(&self, attempt: u64) -> Option<&Bytes> {
+        self.writes.get(&attempt)?.as_ref()
+    }
+
+    /// Returns the attempt of the latest frame that was sent.
+    pub(super) const fn last_attempt(&self) -> u64 {
+        self.last_attempt
     }
 
     /// Returns when the link counts as broken.
@@ -80,13 +101,19 @@ impl BrowserLink {
                         Err(RequestError::ClockSkew { ahead_ms: 0 });
                     return Some(frame(FrameKind::Response, sent.request, &refusal));
                 }
-                self.writes.insert(self.last_attempt + 1);
+                let delta = if let ClientRequest::Data(DataRequest::Write(write)) = &call.request {
+                    Some(write.delta.clone())
+                } else {
+                    None
+                };
+                self.writes.insert(self.last_attempt + 1, delta);
             }
             let deadline_ms = u64::from(call.deadline_ms);
             (ClientMessage::Call(session, Box::new(call)), deadline_ms)
         } else {
             let hello: ClientHello = codec::decode(&sent.body).expect("a tab begins with a hello");
-            (hello.session.map_or(ClientMessage::Hello, ClientMessage::Resume), 0)
+            self.begins_family = hello.session.is_none() || hello.claim == SessionClaim::Replace;
+            (self.greeting(world, &hello), 0)
         };
 
         self.last_attempt += 1;
@@ -96,6 +123,18 @@ impl BrowserLink {
         );
         world.send_request(self.client, self.node, self.last_attempt, message);
         None
+    }
+
+    fn greeting(&self, world: &World, hello: &ClientHello) -> ClientMessage {
+        if world.mutant == Some(Mutant::SessionReused)
+            && hello.claim == SessionClaim::Replace
+            && let Some(first) = self.first_session
+        {
+            return ClientMessage::Resume(first, SessionClaim::InUse);
+        }
+        hello
+            .session
+            .map_or(ClientMessage::Hello, |grant| ClientMessage::Resume(grant, hello.claim))
     }
 
     /// Returns the frame with which an attempt has ended; `None` if the link is broken.

@@ -20,14 +20,23 @@ pub(super) struct Visit {
     connect_at: Option<Instant>,
     /// The earliest wake that is planned.
     wake_at: Option<Instant>,
+    /// Whether the device is about to get a clone of the other browser's profile.
+    pub(super) wants_clone: bool,
 }
 
 impl Visit {
     pub(super) fn begin(cx: &mut BrowserContext<'_>, device: BrowserDevice, pace_ms: u64) -> Self {
         let step_at = cx.world.now + Duration::from_millis(pace_ms);
         let connect_at = Some(cx.world.now);
-        let mut visit =
-            Self { device, pace_ms, steps_left: STEPS_COUNT, step_at, connect_at, wake_at: None };
+        let mut visit = Self {
+            device,
+            pace_ms,
+            steps_left: STEPS_COUNT,
+            step_at,
+            connect_at,
+            wake_at: None,
+            wants_clone: false,
+        };
         visit.drive(cx, None);
         visit
     }
@@ -93,7 +102,8 @@ impl Visit {
             3..=8 => device.disconnect(cx),
             9..=14 => device.reload(cx),
             15 => device.roll_back(cx),
-            16 => device.lose_witness(cx),
+            16 if device.index == 0 => self.wants_clone = true,
+            16 => device.roll_back(cx),
             17..=69 => device.write(cx),
             70..=72 if device.index == 1 => device.change_range(cx),
             _ => device.read(cx),

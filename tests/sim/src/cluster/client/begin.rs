@@ -1,7 +1,7 @@
 //! The random choice of a client's next operation: a write, a read, a scan, a batch, a repetition,
 //! or a restart of the client.
 
-use shoal_client::session::{Observed, StoredSession};
+use shoal_client::session::Observed;
 use shoal_protocol::client::{Get, Operate};
 use shoal_protocol::object::{Object, Operation};
 
@@ -31,28 +31,15 @@ impl Client {
             }
             78..=82 => self.begin_scan(world, history, key),
             83..=87 => self.begin_batch(world, history),
-            88..=97 => {
+            88..=95 => {
                 if !self.unknown.is_empty() {
                     let at = world.dice.index(self.unknown.len());
                     let write = self.unknown.swap_remove(at);
                     self.repeat(world, history, write);
                 }
             }
-            98 => self.current = None,
-            _ => self.sleep_and_wake(),
-        }
-    }
-
-    /// Restarts the client's process: the next one continues the stored session.
-    fn sleep_and_wake(&mut self) {
-        let Some(current) = self.current else { return };
-        if self.running.values().any(|running| running.session == current) {
-            return;
-        }
-        if let Some(session) = self.sessions.remove(&current) {
-            let stored =
-                StoredSession::decode(&session.suspend().encode()).expect("it is what was encoded");
-            self.sessions.insert(current, stored.resume());
+            96 => self.current = None,
+            _ => self.suspend(),
         }
     }
 

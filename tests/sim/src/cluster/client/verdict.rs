@@ -122,8 +122,8 @@ impl Client {
     }
 
     /// Sends an operation again without the session, if the native client would. The history has it
-    /// as a second write. So the oracle lets it count twice only if the outcome of the first one is
-    /// unknown.
+    /// as a second write. So the oracle lets it apply twice if the outcome of the first one is
+    /// unknown, which must never be so for an addition.
     fn fall_back(
         &mut self,
         world: &mut World,
@@ -153,6 +153,9 @@ impl Client {
                     .find("honest responses", "a write without a value was refused for its date");
             }
         };
+        if *fate != Fate::Refused && !operation.additions().is_empty() {
+            world.find("additions count once", "an addition that may be stored has fallen back");
+        }
         world.count(if *fate == Fate::Refused {
             "fallen back"
         } else {

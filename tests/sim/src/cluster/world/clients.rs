@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_core::node::{Caller, ConnectionId, Input, Principal};
 use shoal_protocol::client::{
-    ClientCall, ClientHello, ClientResponse, PROTOCOL_VERSIONS, SessionGrant,
+    ClientCall, ClientHello, ClientResponse, PROTOCOL_VERSIONS, SessionClaim, SessionGrant,
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
@@ -107,11 +107,12 @@ impl World {
         };
         let now = process.node.on_time(now);
 
-        let grant = match &message {
-            ClientMessage::Hello => None,
-            ClientMessage::Resume(grant) | ClientMessage::Call(grant, _) => Some(*grant),
+        let (grant, claim) = match &message {
+            ClientMessage::Hello => (None, SessionClaim::InUse),
+            ClientMessage::Resume(grant, claim) => (Some(*grant), *claim),
+            ClientMessage::Call(grant, _) => (Some(*grant), SessionClaim::InUse),
         };
-        let is_hello = matches!(message, ClientMessage::Hello | ClientMessage::Resume(_));
+        let is_hello = matches!(message, ClientMessage::Hello | ClientMessage::Resume(..));
         let open = grant
             .filter(|_| !is_hello)
             .and_then(|grant| process.clients.connection(client, grant.actor));
@@ -124,6 +125,7 @@ impl World {
                 access_token: None,
                 software: "sim".into(),
                 features: Features::OWN,
+                claim,
             };
             match process.node.welcome(now, &hello, &principal) {
                 Ok(welcome) if is_hello => {

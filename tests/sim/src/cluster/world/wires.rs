@@ -430,6 +430,7 @@ impl World {
             | Mutant::NothingOvertaken
             | Mutant::PutsConsumeEdits
             | Mutant::OutboxNotStored
+            | Mutant::SessionReused
             | Mutant::DeletesNotWatched
             | Mutant::Breaks(_) => None,
         }

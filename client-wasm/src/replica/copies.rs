@@ -1,0 +1,85 @@
+//! Copies of the store: a browser's profile is restored from a backup, or cloned.
+//!
+//! New writes of a copy are safe, because each page binds them under a new session (`minting`). But
+//! a copy also has the entries that were open when it was made, and the original may have gone on
+//! with them. An entry that it has bound anew would count twice. One that it has taken back would
+//! bring a counter's total that is no longer true.
+//!
+//! So an entry that was *loaded* from the store is sent only after a read of its key. A store with
+//! open entries gets its next session from the same family, so whatever the original has written
+//! since is under a related actor. If the key shows such a write, its loaded entries are given up
+//! as `Uncertain`. A bound entry that the original has merely delivered shows none, and is
+//! repeated.
+//!
+//! Limit: an entry that was not bound counts twice if the read cannot show the original's write.
+//! That write is then not acknowledged yet, was made without a session, or was purged. Or the copy
+//! was made while the page waited for its first welcome, and had written only after its hello.
+
+use std::time::Duration;
+
+use shoal_protocol::address::Place;
+use shoal_protocol::client::Got;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::Object;
+use shoal_protocol::time::Now;
+
+use super::responses::is_transient;
+use super::{Effect, EntryId, Failure, Replica};
+
+impl Replica {
+    /// Handles the response to the read of a loaded entry.
+    pub(super) fn check_for_copy(
+        &mut self,
+        now: Now,
+        id: EntryId,
+        got: &Got,
+        out: &mut Vec<Effect>,
+    ) {
+        let Some(place) = self.outbox.entry(id).map(|entry| entry.place.clone()) else { return };
+        let Ok(context) = Object::context_in(&got.object) else {
+            return self.delivery.pause(now.instant, id, Duration::ZERO);
+        };
+        if self.minter.has_writes_of_copy(&context) {
+            for loaded in self.outbox.unchecked_at(&place) {
+                self.give_up(loaded, Failure::Uncertain, out);
+            }
+            return;
+        }
+
+        // The write of a document needs a read of its own, for which this one serves.
+        let needs_read = self.outbox.entry(id).is_some_and(|entry| entry.needs_read());
+        self.release_loaded(&place);
+        if needs_read {
+            self.on_read(now, id, got, out);
+        }
+    }
+
+    /// Lets a loaded entry go on without its read, if that has failed where the write may succeed.
+    /// Returns whether it did.
+    pub(super) fn skip_check(&mut self, id: EntryId, error: &RequestError) -> bool {
+        let Some(place) = self.outbox.entry(id).map(|entry| entry.place.clone()) else {
+            return false;
+        };
+        // A keyspace with weak or sloppy writes has asked for availability.
+        let is_relaxed = self
+            .keyspace(place.keyspace)
+            .is_some_and(|info| info.spec.is_relaxed_write(None, None));
+        let lacks_quorum = matches!(error, RequestError::Unavailable { .. });
+        let is_skipped = !is_transient(error) || (is_relaxed && lacks_quorum);
+        if is_skipped {
+            self.release_loaded(&place);
+        }
+        is_skipped
+    }
+
+    /// Lets the loaded entries of a key be bound and sent.
+    fn release_loaded(&mut self, place: &Place) {
+        for id in self.outbox.unchecked_at(place) {
+            self.delivery.withdraw(id);
+            self.outbox.checked(id);
+            if self.outbox.entry(id).is_some_and(|entry| entry.is_bound()) {
+                self.delivery.mark_ready(id);
+            }
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Tests of a browser whose profile was restored or cloned.
+
+use super::*;
+
+fn on_server(server: &Server, place: &Place) -> View {
+    server.object(place).view(Conflict::Siblings, start().wall)
+}
+
+fn failures(browser: &Browser) -> Vec<Failure> {
+    browser.replica.given_up().into_iter().map(|given_up| given_up.failure).collect()
+}
+
+#[test]
+fn a_clone_and_its_original_lose_nothing_although_neither_sees_the_other() {
+    let (mut server, mut original) = pair();
+    let count = place("other", "count");
+    let elements = place("other", "elements");
+    original.write(&count, add(1));
+    original.settle(&mut server);
+    let mut clone = original.copy();
+    clone.settle(&mut server);
+
+    // Both have bound their writes before a node has any of them.
+    for round in 0..3 {
+        original.write(&count, add(10));
+        original.write(&elements, element(round));
+        clone.write(&elements, element(10 + round));
+        clone.write(&count, add(100));
+        original.settle(&mut server);
+        clone.settle(&mut server);
+    }
+    assert_eq!(on_server(&server, &count), View::Counter(331));
+    assert_eq!(on_server(&server, &elements), set(&[0, 1, 2, 10, 11, 12]));
+    assert_eq!((failures(&original), failures(&clone)), (vec![], vec![]));
+}
+
+#[test]
+fn a_waiting_write_that_the_original_has_delivered_is_uncertain_in_the_copy() {
+    for reloads_count in 0..3 {
+        let (mut server, mut original) = pair();
+        original.settle(&mut server);
+        original.disconnect();
+        original.write(&note(), add(5));
+        original.settle_store();
+        let mut copy = original.copy();
+
+        // Each of these pages gets a session, and closes before it has sent the write.
+        for _ in 0..reloads_count {
+            original.restart(true, 0);
+            original.connect(&mut server);
+            original.settle_store();
+        }
+        original.settle(&mut server);
+        assert_eq!(failures(&original), []);
+
+        copy.write(&note(), add(1));
+        copy.settle(&mut server);
+        assert_eq!(on_server(&server, &note()), View::Counter(6), "{reloads_count} reloads");
+        assert_eq!(failures(&copy), [Failure::Uncertain]);
+    }
+}
+
+#[test]
+fn a_waiting_write_is_sent_although_its_key_has_writes_of_earlier_pages() {
+    let (mut server, mut browser) = pair();
+    for _ in 0..100 {
+        browser.settle(&mut server);
+        browser.disconnect();
+        browser.write(&note(), add(1));
+        browser.restart(true, 0);
+    }
+    browser.settle(&mut server);
+    assert_eq!((on_server(&server, &note()), failures(&browser)), (View::Counter(100), vec![]));
+}
+
+#[test]
+fn a_bound_write_that_the_original_has_delivered_counts_once() {
+    let (mut server, mut original) = pair();
+    original.settle(&mut server);
+    let write = original.write(&note(), add(5));
+    original.settle_store();
+    let mut copy = original.copy();
+    original.settle(&mut server);
+
+    copy.settle(&mut server);
+    assert_eq!(on_server(&server, &note()), View::Counter(5));
+    assert_eq!(copy.outcomes[&write], [Outcome::Acked]);
+}
+
+#[test]
+fn an_addition_that_the_original_has_taken_back_does_not_hide_its_later_ones() {
+    let (mut server, mut original) = pair();
+    original.settle(&mut server);
+    original.write(&note(), add(5));
+    original.settle_store();
+    let mut copy = original.copy();
+    let (request, _) = original.flying.pop_front().unwrap();
+    original
+        .give(Input::Response { request, response: Err(RequestError::ClockSkew { ahead_ms: 0 }) });
+    original.write(&note(), add(1));
+    original.settle(&mut server);
+
+    copy.settle(&mut server);
+    assert_eq!(on_server(&server, &note()), View::Counter(1));
+    assert_eq!(failures(&copy), [Failure::Uncertain]);
+}
+
+#[test]
+fn a_store_that_has_its_whole_session_delivers_its_writes_once_under_a_new_one() {
+    let (mut server, mut browser) = pair();
+    browser.write(&note(), add(1));
+    browser.settle(&mut server);
+    browser.write(&note(), add(10));
+    browser.write(&note(), add(100));
+    browser.settle_store();
+
+    // Format 10 has the session, the session of a witness, the clock's correction and an entry.
+    let session = browser.replica.minter.session.clone().unwrap();
+    let old = session.grant();
+    let identity = (Some(session.suspend()), Some(old.actor), 0_i64, EntryId(2));
+    let database = browser.history.last_mut().unwrap();
+    database.insert(Record::Identity.key(), shoal_protocol::codec::encode(&identity).freeze());
+
+    browser.restart(false, 0);
+    browser.settle(&mut server);
+    assert_eq!((on_server(&server, &note()), failures(&browser)), (View::Counter(111), vec![]));
+    assert_ne!(browser.connection, Some(old));
+}
+
+#[test]
+fn a_loaded_write_that_cannot_be_delivered_holds_up_no_other_key() {
+    let (mut server, mut browser) = pair();
+    browser.settle(&mut server);
+    browser.write(&note(), add(1));
+    browser.restart(true, 0);
+    browser.connect(&mut server);
+    browser.flying.clear();
+
+    let write = browser.write(&place("notes", "b"), add(2));
+    browser.settle(&mut server);
+    assert_eq!(browser.outcomes[&write], [Outcome::Durable, Outcome::Acked]);
+    assert_eq!(browser.replica.pending_count(), 1);
+}
+
+#[test]
+fn a_loaded_write_is_sent_by_a_user_who_may_not_read_its_key() {
+    let (mut server, mut browser) = pair();
+    browser.settle(&mut server);
+    browser.disconnect();
+    browser.write(&note(), add(1));
+    browser.restart(true, 0);
+    browser.connect(&mut server);
+    let Some((request, DataRequest::Get(_))) = browser.flying.pop_front() else {
+        panic!("no read")
+    };
+    let response = Err(RequestError::Forbidden { grant: "read:app".into() });
+    browser.give(Input::Response { request, response });
+
+    browser.settle(&mut server);
+    assert_eq!(on_server(&server, &note()), View::Counter(1));
+}
+
+#[test]
+fn a_page_does_not_use_a_session_that_equals_an_earlier_one() {
+    let (mut server, mut browser) = pair();
+    browser.write(&note(), add(1));
+    browser.settle(&mut server);
+    let earlier = browser.connection;
+    browser.restart(true, 0);
+    browser.connection = earlier;
+    browser.give(Input::Connected(earlier.unwrap()));
+
+    browser.write(&note(), add(1));
+    browser.settle(&mut server);
+    assert_eq!(on_server(&server, &note()), View::Counter(2));
+}

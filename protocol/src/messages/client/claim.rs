@@ -1,0 +1,36 @@
+//! How a client asks for a session that it has stored.
+//!
+//! Whatever a client stores can be copied, or be replaced by an older copy. Two copies that both
+//! continued a session would give different writes the same dots, and replicas would lose them. So
+//! a stored session never makes a new write on the word of its store alone:
+//! - A process that *suspends* its session stores a ticket with it. Only one copy can redeem that.
+//! - A browser stores its session while it goes on using it, so no ticket could speak for it. It
+//!   takes a new session whenever it loads its store.
+//!
+//! Source: docs/design/data-model.md#actors.
+
+use serde::{Deserialize, Serialize};
+
+/// What a client wants with the session in its hello.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionClaim {
+    /// The client uses the session already, or only repeats its writes. The node confirms it.
+    InUse,
+    /// The client has loaded the session. The node confirms it if it can redeem the ticket, and
+    /// otherwise grants a new one.
+    Suspended(SessionTicket),
+    /// The client wants a new session in the place of this one, which may have ended. The node
+    /// still checks that the client is the same principal.
+    Replace,
+    /// The same, and the new session is of the family of this one (`Actor::is_related_to`).
+    Succeed,
+}
+
+/// The right to continue a suspended session once. Only the process that has issued it redeems it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionTicket {
+    /// The random id of the node's process.
+    pub process: u64,
+    /// The number of tickets that the process had issued before.
+    pub number: u64,
+}
