@@ -59,7 +59,8 @@ class Methods(Queries, Groups):
     or in seconds since 1970.
 
     A write gets the lifetime that it names by `expires_in` or `expires_at`, or else that of the
-    read `after`, or else the keyspace's `ttl`.
+    read `after`, or else the keyspace's `ttl`. Without any of these, the fields of a patch end with
+    their document.
 
     For these arguments, and for `fence`, `where`, `prefix`, `least` and `most`, `None` is the same
     as leaving the argument out. So `expires_in=None` does not mean "never". `after=None` is

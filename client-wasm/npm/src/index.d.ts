@@ -792,9 +792,10 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
  * the output of the schema, and must not be changed; other conditions apply to the stored fields.
  *
  * Each write has up to 256 fields, and shows whole or not at all, here and for all other readers.
- * It replaces what this tab shows. If the browser does not have the collection, or if another
- * writer has changed the type of one of its fields, it replaces what the nodes have when it is
- * delivered. A write that the schema refuses throws `invalid`, with `problem.issues`.
+ * It replaces what this tab shows, and older edits that the tab has not received. If the browser
+ * does not have the collection, or if another writer has changed the type of one of its fields, it
+ * replaces what the nodes have when it is delivered. A write that the schema refuses throws
+ * `invalid`, with `problem.issues`.
  */
 export interface Documents<T, In = T> extends Source<T, T, Omit<In, 'id'>> {
   /** Creates a document, or replaces all of it. The default `id` is random. */
@@ -803,9 +804,9 @@ export interface Documents<T, In = T> extends Source<T, T, Omit<In, 'id'>> {
    * Applies a JSON merge patch (RFC 7396): objects merge unless they are `atomic`, `null` removes a
    * field, and other values replace it. The schema checks the result, if this browser has the
    * document. Fails with `wrong_type` if the key has a plain value. Under `delete_wins` it fails
-   * with `not_found` if the document is absent, and has no effect if it is deleted concurrently.
-   * Elsewhere it creates an absent document. The fields keep the lifetime that this tab shows, or
-   * has last read with `get` or `find`.
+   * with `not_found` if the document is absent, or is deleted before the update is delivered.
+   * Elsewhere it creates an absent document. The fields keep the lifetime that this tab shows. If
+   * it does not keep the document, they get the keyspace's `ttl`, or else end with the document.
    */
   update(id: string, patch: Patch<Omit<In, 'id'>>): Write;
   /**

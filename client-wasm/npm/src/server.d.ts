@@ -78,7 +78,8 @@ export type ReadOptions = LevelOptions & { r?: number };
 export type WriteOptions = LevelOptions & { w?: number };
 /**
  * After so many seconds, or at so many milliseconds since 1970. Default: the lifetime of the read
- * `after`, or else the keyspace's `ttl`. A number that must be in another unit is a `bad_request`.
+ * `after`, or else the keyspace's `ttl`. Without either, the fields of a patch end with their
+ * document. A number that must be in another unit is a `bad_request`.
  */
 export type Expiry = { expiresIn?: number; expiresAt?: number | null };
 /**
