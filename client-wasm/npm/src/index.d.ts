@@ -805,8 +805,7 @@ export interface Documents<T, In = T> extends Source<T, T, Omit<In, 'id'>> {
    * field, and other values replace it. The schema checks the result, if this browser has the
    * document. Fails with `wrong_type` if the key has a plain value. Under `delete_wins` it fails
    * with `not_found` if the document is absent, or is deleted before the update is delivered.
-   * Elsewhere it creates an absent document. The fields keep the lifetime that this tab shows. If
-   * it does not keep the document, they get the keyspace's `ttl`, or else end with the document.
+   * Elsewhere it creates an absent document. The fields keep their lifetimes.
    */
   update(id: string, patch: Patch<Omit<In, 'id'>>): Write;
   /**

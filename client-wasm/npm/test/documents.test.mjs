@@ -284,6 +284,12 @@ test('an offline vote does not revive a deleted issue', async () => {
     [null, 0, 0],
   );
   await assert.rejects(here.update(id, { votes: add(1) }), { code: 'not_found' });
+
+  await ada.outbox.until(() => ada.outbox.rejected.length > 0);
+  const [{ id: rejected, code, value }] = ada.outbox.rejected;
+  assert.deepEqual([code, value], ['not_found', { votes: { add: [1] } }]);
+  ada.outbox.discard(rejected);
+  await ada.outbox.until(() => ada.outbox.rejected.length === 0);
 });
 
 test('a refused patch is listed with all of its fields, and can be retried once', async () => {

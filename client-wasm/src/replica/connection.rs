@@ -30,6 +30,8 @@ impl Replica {
         }
         self.delivery.connected();
         self.outbox.connected();
+        let patches = self.outbox.open().filter(|id| self.has_checked_document(*id)).collect();
+        self.outbox.uncheck(patches);
 
         // Each subscription continues at its stored cursor.
         self.held.disconnected();

@@ -11,6 +11,9 @@
 //! as `Uncertain`. A bound entry that the original has merely delivered shows none, and is
 //! repeated.
 //!
+//! A patch that has outlasted its connection waits for the same read, because its document may have
+//! been deleted since it was checked (`documents`).
+//!
 //! Limit: an entry that was not bound counts twice if the read cannot show the original's write.
 //! That write is then not acknowledged yet, was made without a session, or was purged. Or the copy
 //! was made while the page waited for its first welcome, and had written only after its hello.
@@ -46,6 +49,12 @@ impl Replica {
             return;
         }
 
+        for open in self.outbox.unchecked_at(&place) {
+            if self.has_checked_document(open) && self.has_lost_document(now, open, got) {
+                self.refused(open, RequestError::NoDocument, out);
+            }
+        }
+
         // The write of a document needs a read of its own, for which this one serves.
         let needs_read = self.outbox.entry(id).is_some_and(|entry| entry.needs_read());
         self.release_loaded(&place);
@@ -77,7 +86,8 @@ impl Replica {
         for id in self.outbox.unchecked_at(place) {
             self.delivery.withdraw(id);
             self.outbox.checked(id);
-            if self.outbox.entry(id).is_some_and(|entry| entry.is_bound()) {
+            let is_first = self.outbox.first_sessionless(place) == Some(id);
+            if is_first || self.outbox.entry(id).is_some_and(|entry| entry.is_bound()) {
                 self.delivery.mark_ready(id);
             }
         }

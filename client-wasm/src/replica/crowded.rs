@@ -99,7 +99,7 @@ pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
     let mut seen = Seen::default();
     // A read of a busy key is outdated at once, so the node reads instead, if the write replaces all
     // that it finds. Any other has learned from its read what it replaces.
-    let has_read = entry.reads.is_some_and(|reads| reads.count > 0);
+    let has_read = entry.has_read();
     let is_offline = has_read && !entry.changes_all()
         || !is_written_online && (entry.reads.is_some() || entry.operation.value().is_some());
     let sends_context = !has_read && (entry.operation.observes() || entry.operation.is_blind_put());

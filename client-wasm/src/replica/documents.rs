@@ -121,6 +121,26 @@ impl Replica {
         self.outbox.rebase(id, entry);
     }
 
+    /// Returns whether an entry needs a document, and a read has shown that.
+    pub(super) fn has_checked_document(&self, id: EntryId) -> bool {
+        self.outbox.entry(id).is_some_and(|entry| {
+            let info = self.keyspace(entry.place.keyspace);
+            entry.has_read()
+                && info.is_some_and(|info| entry.operation.needs_document(info.spec.conflict()))
+        })
+    }
+
+    /// Returns whether a later read shows that this document is gone, and lacks the entry's write.
+    pub(super) fn has_lost_document(&self, now: Now, id: EntryId, got: &Got) -> bool {
+        let Some(entry) = self.outbox.entry(id) else { return false };
+        let Ok(found) = Object::decode_shared(&got.object) else { return false };
+        let is_stored = entry.dot().is_some_and(|dot| found.context().covers(dot));
+        let present = merge(&found, &entry.acked.object);
+        !is_stored
+            && is_current(&present, entry, got)
+            && is_for_other_document(entry, &present, now.wall)
+    }
+
     /// Returns whether an entry whose read has failed with `error` goes on without it.
     pub(super) fn can_skip_read(&self, id: EntryId, error: &RequestError) -> bool {
         // The right `insert` creates keys that its holder cannot read. Without that right, the
@@ -239,11 +259,8 @@ impl FinishedRead<'_> {
         let Self { found, got, conflict, wall, session, own, is_online } = *self;
         entry.seen.proofs.add(found.context(), &got.context);
 
-        // The read can lack sloppy writes, and those of another region. If it lacks the document
-        // that the device showed, it cannot tell what has become of that.
         let present = merge(found, &entry.acked.object);
-        let shown_marker = entry.seen.object.marker_dots();
-        let is_current = present.context().covers_all_after(&shown_marker, got.horizon);
+        let is_current = is_current(&present, entry, got);
         if is_current {
             self.check(entry, &present)?;
         }
@@ -300,6 +317,9 @@ impl FinishedRead<'_> {
     fn adapt(&self, entry: &mut Entry, document: &Object) {
         self.found.keep_atomic_in(&mut entry.operation);
         document.set_birth_in(&mut entry.operation, self.wall);
+        if entry.changes_all() && !entry.operation.is_whole_write() {
+            document.keep_lifetimes_in(&mut entry.operation, self.conflict, self.wall);
+        }
         document.set_lifetime_in(&mut entry.operation, self.conflict, entry.hlc.wall());
         for path in entry.operation.marked_fields() {
             if !entry.changes.iter().any(|changed| changed == path) {
@@ -315,6 +335,23 @@ impl FinishedRead<'_> {
             entry.hlc = entry.hlc.max(latest.next_write(self.wall));
         }
     }
+}
+
+/// Returns whether the `present` state of a key tells what has become of the document that the
+/// entry's writer saw. A read can lack sloppy writes, and those of another region.
+fn is_current(present: &Object, entry: &Entry, got: &Got) -> bool {
+    present.context().covers_all_after(&entry.seen.object.marker_dots(), got.horizon)
+}
+
+/// Returns whether the document that a patch has read under `delete_wins` is not the `present` one.
+fn is_for_other_document(entry: &Entry, present: &Object, wall: WallTime) -> bool {
+    let shown = merge(&entry.seen.object, &entry.acked.object);
+    let is_other = if shown.marker_dots().is_empty() {
+        present.is_born_after(entry.hlc)
+    } else {
+        !present.is_document_of(&shown.context_with_birth())
+    };
+    is_other || present.is_absent(Conflict::DeleteWins, wall)
 }
 
 /// Returns the latest date of what was written to `object` under the dots `own`.

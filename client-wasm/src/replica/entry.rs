@@ -120,7 +120,7 @@ impl Entry {
     /// has read its key. Another writer may have extended them, so only that read says what has
     /// expired.
     pub(super) fn forget_lifetimes(&self, seen: &mut Object) {
-        if self.reads.is_some_and(|reads| reads.count > 0) {
+        if self.has_read() {
             seen.merge_into(&Object::of_context(seen.lifetime_dots(&self.operation)));
         }
     }
@@ -170,6 +170,15 @@ impl Entry {
     /// Returns whether the entry must read its key from a node before it is bound.
     pub(super) fn needs_read(&self) -> bool {
         self.reads.is_some_and(|reads| reads.is_due)
+    }
+
+    pub(super) fn has_read(&self) -> bool {
+        self.reads.is_some_and(|reads| reads.count > 0)
+    }
+
+    /// Returns whether the operation can reset additions, or include them in a number.
+    pub(super) fn may_reset_counters(&self) -> bool {
+        self.operation.resets_counters() || self.operation.writes_base()
     }
 
     pub(super) fn dot(&self) -> Option<Dot> {

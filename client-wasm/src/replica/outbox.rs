@@ -45,7 +45,7 @@ pub(super) struct Outbox {
     due: SortedSet<EntryId>,
     /// The entries at `Stage::Failed`.
     failed: SortedSet<EntryId>,
-    /// The loaded entries whose key was not read yet for the writes of a copy (`copies`).
+    /// The entries of an earlier page or connection whose key was not read since (`copies`).
     unchecked: SortedSet<EntryId>,
     /// The encoded size of all entries.
     bytes_count: usize,
@@ -77,6 +77,8 @@ pub(super) struct Dequeued {
     /// The next entry of the place that is not bound. It now contains the writes acknowledged
     /// before it, so it must be stored again.
     pub(super) next_unbound: Option<EntryId>,
+    /// Further entries that must be stored again.
+    pub(super) changed: Vec<EntryId>,
 }
 
 // The life of an entry.
@@ -201,11 +203,36 @@ impl Outbox {
         proof: &EncodedContext,
     ) -> Dequeued {
         let Some(entry) = self.discard(id) else { return Dequeued::default() };
-        let mut acked = entry.acked;
+        let mut acked = entry.acked.clone();
         acked.proofs.join(&entry.seen.proofs);
         acked.proofs.add(delta.context(), proof);
-        acked.object.merge_into(delta);
-        self.dequeue(id, &entry.place, &acked, entry.writes)
+        if !entry.is_sessionless() || entry.operation.additions().is_empty() {
+            acked.object.merge_into(delta);
+            return self.dequeue(id, &entry.place, &acked, entry.writes);
+        }
+
+        // The node has put the addition into one total with those of other clients. Each later entry
+        // has seen its own part of that total, and this addition.
+        let mut resetting = self.later_at(id, &entry.place);
+        resetting.retain(|later| self.entry(*later).is_some_and(Entry::may_reset_counters));
+        for later in &resetting {
+            self.modify(*later, |later| {
+                let seen = &mut later.seen.object;
+                seen.merge_into(&delta.without_unseen_additions(&entry.operation, seen));
+            });
+        }
+        let nothing = Object::default();
+        acked.object.merge_into(&delta.without_unseen_additions(&entry.operation, &nothing));
+        let mut dequeued = self.dequeue(id, &entry.place, &acked, entry.writes);
+        dequeued.changed = resetting;
+        dequeued
+    }
+
+    /// Returns the open entries of a place after `id`.
+    fn later_at(&self, id: EntryId, place: &Place) -> Vec<EntryId> {
+        let later =
+            self.queues.get(place).into_iter().flat_map(|queue| queue.open.starting_at(&id));
+        later.copied().filter(|later| *later != id).collect()
     }
 
     /// Gives an entry up: it leaves every view, and stays in the outbox for the application.
@@ -239,7 +266,7 @@ impl Outbox {
         self.due.remove(&id);
         self.unchecked.remove(&id);
         let Some(queue) = self.queues.get_mut(place) else {
-            return Dequeued { writes, next_unbound: None };
+            return Dequeued { writes, ..Dequeued::default() };
         };
         queue.open.remove(&id);
         queue.frozen = None;
@@ -261,7 +288,7 @@ impl Outbox {
         if let Some(next) = next_unbound {
             self.modify(next, |entry| entry.acked.merge(acked));
         }
-        Dequeued { writes, next_unbound }
+        Dequeued { writes, next_unbound, changed: Vec::new() }
     }
 
     /// Restores the outbox from stored entries. New entries get ids above `last`.
@@ -413,13 +440,18 @@ impl Outbox {
         self.unchecked.contains(&id)
     }
 
-    /// Returns the loaded entries of a place that wait for the read of `copies`.
+    /// Returns the entries of a place that wait for the read of `copies`.
     pub(super) fn unchecked_at(&self, place: &Place) -> Vec<EntryId> {
         let open = self.queues.get(place).into_iter().flat_map(|queue| queue.open.iter().copied());
         open.filter(|id| self.is_unchecked(*id)).collect()
     }
 
-    /// Lets a loaded entry go on.
+    /// Lets these entries wait for the read of `copies`.
+    pub(super) fn uncheck(&mut self, ids: Vec<EntryId>) {
+        self.unchecked.extend(ids);
+    }
+
+    /// Lets an unchecked entry go on.
     pub(super) fn checked(&mut self, id: EntryId) {
         self.unchecked.remove(&id);
         if self.waiting.contains(&id) {

@@ -90,9 +90,12 @@ impl Replica {
         out.push(Effect::Changed(place));
     }
 
-    /// Stores the entry that changed because another one left the queue of its key. If it is
-    /// sessionless and now the first, it is sent after that commit.
+    /// Stores the entries that changed because another one left the queue of their key. If the next
+    /// is sessionless and now the first, it is sent after that commit.
     fn advance_queue(&mut self, dequeued: &Dequeued) {
+        for changed in &dequeued.changed {
+            self.journal.note(Record::Entry(*changed));
+        }
         let Some(next) = dequeued.next_unbound else { return };
         self.journal.note(Record::Entry(next));
         if let Some(entry) = self.outbox.entry(next)

@@ -172,7 +172,9 @@ const VALUES = {
   counter(place) {
     place.cells = cells();
     // What an expired number includes has expired with it.
-    const expired = place.cutoff ? place.expired.flatMap((one) => (one.included ? [one.included] : [])) : [];
+    const expired = place.cutoff
+      ? place.expired.flatMap((one) => (one.included ? [one.included] : []))
+      : [];
     const sum = sumOf(place.cells, place.cutoff, expired, actors);
     if (sum !== undefined) return saturated((place.sum = sum));
   },

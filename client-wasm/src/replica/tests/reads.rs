@@ -53,7 +53,7 @@ fn a_document_that_is_created_again_takes_no_patch_of_the_deleted_one() {
         tick([&mut phone, &mut office]);
         deliver(&mut office, &mut server, Operation::Delete);
         if is_row_purged {
-            server.remove_row(&note(), Day(1_030));
+            server.remove_row(&note(), Day(1_037));
             let info = office.replica.keyspaces().next().unwrap().clone();
             office = Browser::holding(office.now, &info, &collection("notes"));
             for browser in [&mut phone, &mut office] {
@@ -238,4 +238,51 @@ fn a_slow_welcome_does_not_set_a_right_clock_back() {
     let round_trip = std::time::Duration::from_millis(100);
     page.give(Input::Time(NodeTime { wall: WallTime(wall.0 + 400), round_trip }));
     assert_eq!(page.replica.time(wall), WallTime(wall.0 + 450));
+}
+
+#[test]
+fn a_patch_that_was_in_flight_at_a_disconnection_reaches_no_other_document() {
+    let next_documents = [None, Some(r#"{"guest":2}"#)];
+    for (next, is_stored) in
+        next_documents.into_iter().flat_map(|next| [(next, false), (next, true)])
+    {
+        let (mut server, mut phone, mut office) = holding(Conflict::DeleteWins, r#"{"guest":1}"#);
+        write(&mut phone, vote("paid"));
+        finish_reads(&mut server, &mut phone);
+        if is_stored {
+            let (_, request) = phone.flying.front().unwrap();
+            server.write(phone.now.wall, phone.connection.unwrap(), request).unwrap();
+        }
+        phone.disconnect();
+
+        deliver(&mut office, &mut server, Operation::Delete);
+        if let Some(next) = next {
+            deliver(&mut office, &mut server, whole_write(next).unwrap());
+        }
+        phone.settle(&mut server);
+        assert_eq!(json(&server.object(&note())), next.unwrap_or_default());
+        let failures: Vec<_> = phone.replica.given_up().into_iter().map(|it| it.failure).collect();
+        assert_eq!(failures, Vec::from_iter((!is_stored).then_some(Failure::Uncertain)));
+    }
+}
+
+#[test]
+fn a_put_behind_an_addition_to_a_crowded_key_keeps_the_additions_of_others() {
+    for conflict in CONFLICTS {
+        let (mut server, mut phone, _) = holding(conflict, r#"{"n":10}"#);
+        server.limits.crowd_sessions_max = 1;
+        let info = phone.replica.keyspaces().next().unwrap().clone();
+        let mut visitor = Browser::holding(start(), &info, &collection("notes"));
+        deliver(&mut visitor, &mut server, patch([("n", add(20))]));
+        phone.settle(&mut server);
+
+        phone.disconnect();
+        for shown in [31, 32] {
+            write(&mut phone, patch([("n", add(1))]));
+            write(&mut phone, whole_write(&format!(r#"{{"n":{shown},"seen":true}}"#)).unwrap());
+        }
+        deliver(&mut visitor, &mut server, patch([("n", add(100))]));
+        phone.settle(&mut server);
+        assert_eq!(json(&server.object(&note())), r#"{"n":132,"seen":true}"#, "{conflict:?}");
+    }
 }

@@ -16,6 +16,34 @@ use crate::object::{Object, Operation, Path, SeenTotals};
 use crate::time::Day;
 
 impl Object {
+    /// Returns this delta, which a node has made of `operation`, as if no addition had come between
+    /// those in `seen` and its own. The node's totals also have the additions of its other clients.
+    /// A later reset by the same client must leave those that it has not seen.
+    #[must_use]
+    pub fn without_unseen_additions(&self, operation: &Operation, seen: &Self) -> Self {
+        let mut cells = Body::default();
+        for (path, by) in operation.additions() {
+            let Some(field) = self.body.at(&path) else { continue };
+            let trimmed = field.counter.iter().map(|(actor, cell)| {
+                let mut known = Cell { p: 0, n: 0, ..*cell };
+                if let Some(field) = seen.body.at(&path) {
+                    known.join(&field.counter.cell(actor));
+                }
+                let totals = known.totals().plus(by).unwrap_or(cell.totals());
+                (actor, Cell { p: cell.p.min(totals.p), n: cell.n.min(totals.n), ..*cell })
+            });
+            let field = Body { counter: Counter::from_cells(trimmed), ..Body::default() };
+            cells = cells
+                .joined(path.into_iter().rfold(field, |inner, name| Body::of_field(name, inner)));
+        }
+
+        let mut delta = self.clone();
+        delta.change_counters(&cells, &|counter, trimmed| {
+            if trimmed.is_empty() { counter.clone() } else { trimmed.clone() }
+        });
+        delta
+    }
+
     /// Returns whether `operation` resets more than `count_max` cells of counters and fields around
     /// them. The work depends only on `count_max`.
     #[must_use]

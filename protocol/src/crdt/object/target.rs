@@ -11,6 +11,7 @@ use crate::causality::{Context, Dot};
 use crate::error::RequestError;
 use crate::id::Actor;
 use crate::object::body::Body;
+use crate::object::projection::shown_entries;
 use crate::object::register::winner;
 use crate::object::{
     Conflict, Limits, Mint, Object, Operation, Patch, TypeTag, ValidationError, Value, bind,
@@ -166,6 +167,24 @@ impl Object {
         }
         if operation.changes_fields() {
             operation.expire_values_by_default(Some(end));
+        }
+    }
+
+    /// Gives each field of a patch the expiry that it has in this document at `wall`, or else that of
+    /// the document. This is for a writer that had no copy to take them from.
+    pub fn keep_lifetimes_in(&self, operation: &mut Operation, conflict: Conflict, wall: WallTime) {
+        let Operation::Patch(patch) = operation else { return };
+        let Some(document) = self.document_lifetime(conflict, wall) else { return };
+        for (path, part) in &mut patch.parts {
+            let field = self.body.at(path);
+            let value = field.and_then(|field| shown_entries(field, conflict, wall).last());
+            let kept = value.map_or(document.expires_at, |entry| entry.value.expires_at);
+            // Such a field needs no expiry of its own, and then follows a prolonged document.
+            let ends_with_document =
+                conflict == Conflict::DeleteWins && kept == document.expires_at;
+            if kept.is_some() && !ends_with_document {
+                part.change_values(&|value| value.expires_at = kept);
+            }
         }
     }
 
