@@ -82,8 +82,13 @@ impl Engine {
         locked(&self.spare_sessions).retain(|spare| !Arc::ptr_eq(&spare.session, session));
     }
 
+    /// Ends the use of the sessions, and returns one for the next process. A spare one is preferred:
+    /// with the main one, each process would bring a further spare into the same key.
     pub(super) fn suspend(&self) -> Option<StoredSession> {
-        locked(&self.session).take()?.suspend()
+        let main = locked(&self.session).take();
+        let spares = std::mem::take(&mut *locked(&self.spare_sessions));
+        let last_used = spares.into_iter().max_by_key(|spare| spare.used_at);
+        last_used.map(|spare| spare.session).or(main)?.suspend()
     }
 
     fn live_session(&self) -> Option<Arc<SharedSession>> {

@@ -67,11 +67,13 @@ class Writer:
             unnumbered = replace(request, repeat="counts_again")
             return (yield from self._cluster.request(unnumbered, deadline, Written.of))
 
-        try:
-            return (yield from self._write_in_session(request, deadline))
-        except ShoalError as error:
-            if error.code not in SESSION_ERRORS:
-                raise
+        # Two sessions can have ended: the one in which the key was kept, and the current one.
+        for _ in range(2):
+            try:
+                return (yield from self._write_in_session(request, deadline))
+            except ShoalError as error:
+                if error.code not in SESSION_ERRORS:
+                    raise
         return (yield from self._write_in_session(request, deadline))
 
     def decide(self, request: Request, deadline: float, read: Callable[[Any], int]) -> Call[int]:

@@ -77,3 +77,26 @@ async fn unknown_patches_bring_no_further_session_into_other_keys() {
     assert_eq!(sessions_count(&cluster), 1);
     assert_eq!(busy.read().await.unwrap(), 10);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_unknown_patch_costs_successive_processes_one_further_session() {
+    let cluster = FakeCluster::start(1);
+    let parts = ["a", "b"].map(|name| (vec![name.into()], Operation::CounterAdd { by: 1 }));
+    let patch = Operation::Patch(Patch::new(parts.into()).unwrap());
+    let mut stored = None;
+    for round in 0..10 {
+        let builder = stored.into_iter().fold(Client::builder(), Builder::session);
+        let client = connect_with(&cluster, builder).await;
+        let key = client.keyspace("cache").await.unwrap().key("k").unwrap();
+        if round == 0 {
+            cluster.script("a", &[Act::ApplyThenDrop, DISK_FULL]);
+            let mut batch = client.batch();
+            batch.operate(&key, patch.clone());
+            batch.send().await.unwrap();
+        } else {
+            key.operate(patch.clone()).await.unwrap();
+        }
+        stored = client.suspend();
+    }
+    assert_eq!(sessions_count(&cluster), 2);
+}

@@ -107,11 +107,13 @@ export class Keys {
     if (settings.consistent) return writtenOf(await this.decide(write, call), settings.n);
     // An expiring keyspace takes no numbered writes.
     if (settings.ttl_max) return this.#send(write, call, { repeat: 'counts_again' });
-    try {
-      return await this.#writeInSession(write, call);
-    } catch (error) {
-      if (!endsSession(error)) throw error;
-      return this.#writeInSession(write, call);
+    // Two sessions can have ended: the one in which the key was kept, and the current one.
+    for (let ended = 0; ; ended++) {
+      try {
+        return await this.#writeInSession(write, call);
+      } catch (error) {
+        if (!endsSession(error) || ended === 2) throw error;
+      }
     }
   }
 
