@@ -274,7 +274,9 @@ impl<'a> TrialWrite<'a> {
 
 fn content_of(delta: &Body, before: &Body) -> Body {
     let absent = Body::default();
-    let counter = delta.counter.only(|actor, cell| {
+    // What a number includes is stored like a reset.
+    let cells = delta.included_in(|_, _| true).joined(&delta.counter);
+    let counter = cells.only(|actor, cell| {
         let named = cell.totals();
         let known = before.counter.cell(actor).totals();
         cell.is_live() || named.p > known.p || named.n > known.n

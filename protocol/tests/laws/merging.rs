@@ -90,9 +90,12 @@ proptest! {
         let object = &parts[0];
         let seen = parts[1].context();
         // Two things follow from what the key holds: whether a put replaces a second type, and
-        // the birth of a document.
+        // the birth of a document, which a whole write stores and a patch notes.
         prop_assume!(!object.has_value_beside_other_type());
         for made in &history.deltas {
+            if made.operation.changes_fields() && !seen.covers_all(&object.marker_dots()) {
+                continue;
+            }
             let mut operation = made.operation.clone();
             object.set_birth_in(&mut operation, mint.hlc.wall());
             let expected = bind(&operation, &mint, &object.as_read_by(seen));

@@ -92,6 +92,7 @@ use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{ClientResponse, QuorumMode, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::object::SeenTotals;
 use shoal_protocol::peer::{Applied, ApplyCause, PeerResponse};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::Instant;
@@ -325,11 +326,16 @@ impl Write {
 
         // The client can send this context with its next write of the key, to replace this one. It
         // is sealed with a keyed hash, so that clients cannot make contexts up.
-        let WriteVersion { context, hlc } = self.content.version.clone().unwrap_or_default();
+        let WriteVersion { context, hlc, is_patch } =
+            self.content.version.clone().unwrap_or_default();
+        let mut context = EncodedContext::seal(cx.cluster.context_keys, &self.place, &context);
+        if is_patch {
+            context = context.with_totals(&SeenTotals::OF_PATCH);
+        }
         let written = Written {
             acks: self.tally.responses_count(),
             fallbacks: self.fallbacks_count(),
-            context: EncodedContext::seal(cx.cluster.context_keys, &self.place, &context),
+            context,
             weak: self.quorum.is_weak,
             hlc,
             delta: self.content.delta_for_client(),

@@ -260,6 +260,18 @@ fn required_fields_and_limits_hold_for_a_series_of_patches_under_each_kind_of_co
 }
 
 #[test]
+fn invented_additions_that_a_number_includes_count_against_its_limit() {
+    let restriction = listing(json!({ "n": { "type": "number", "max_bytes": 9 } }));
+    let before = served(&Object::default(), &put(r#"{"n":0}"#));
+    let add = at("n", Operation::CounterAdd { by: 1 });
+    let added =
+        (100..120).fold(before.clone(), |all, actor| merge(&all, &delta(Actor(actor), &all, &add)));
+    let including = delta(USER, &added, &patch(r#"{"n":20}"#));
+    assert_eq!(judge(&restriction, &added, &including), "Ok");
+    assert_eq!(judge(&restriction, &before, &including), "InvalidContent");
+}
+
+#[test]
 fn concurrent_values_of_a_field_count_against_its_limit_one_by_one() {
     let spec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings));
     let seen = served(&Object::default(), &put(r#"{"title":"a"}"#));

@@ -7,7 +7,8 @@
 //! Shape: version (1 B), keyed hash of the full `Place` (8 B), the context's canonical bytes, key
 //! id (1 B), MAC (16 B, keyed blake3 over everything before it). Text form: base64url without
 //! padding. About 12 B per actor. The context of a read can begin with the totals of its counters:
-//! `TOTALS_TAG`, their length (2 B), and the `SeenTotals`. These are not sealed.
+//! `TOTALS_TAG`, their length (2 B), and the `SeenTotals`. These are not sealed. The context of a
+//! patch begins with the tag and the length 0.
 //! Invariant: `open` returns only contexts that were sealed with the cluster's key for this place.
 
 use std::borrow::Cow;

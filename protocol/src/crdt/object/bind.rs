@@ -228,7 +228,13 @@ impl<'a> Binding<'a> {
         self.gone.settle(&self.context);
         let mut delta =
             Object { gone: self.gone, ..Object::new(self.context, body.joined(revived)) };
-        let inherited = self.observed.included_in_replaced(&delta);
+        let mut inherited = self.observed.included_in_replaced(&delta);
+        // A client that has only patched is no editor of the values that it has not seen. The edits
+        // that these values have taken up must not apply to its own.
+        if self.seen_totals.is_some_and(SeenTotals::is_of_patch) {
+            inherited = inherited.joined(self.observed.included_at_values_of(operation));
+            delta.remove_edits_kept_in(self.observed, operation);
+        }
         if !inherited.is_empty() {
             delta.body = delta.body.joined(inherited);
             delta.weight = delta.body.weight();

@@ -59,7 +59,7 @@ impl Birth {
         let mut birth = Self { dot, date: entry.hlc, earlier_count: next()? };
         if !is_creation {
             birth.dot = Dot { actor: Actor(next()?), n: next()? };
-            birth.date = Hlc(next()?);
+            birth.date = Hlc(next()?).min(entry.hlc);
         }
         reader.finish().ok().map(|()| birth)
     }
@@ -70,7 +70,7 @@ impl Object {
     /// only an earlier one of the key.
     #[must_use]
     pub fn is_document_of(&self, seen: &Context) -> bool {
-        self.birth().is_none_or(|birth| {
+        self.known_birth().is_none_or(|birth| {
             seen.covers(birth.dot) || shared_count(seen, &self.context) > birth.earlier_count
         })
     }
@@ -95,7 +95,7 @@ impl Object {
     /// Returns the dot of the birth, if the key has held something before this document. The dots
     /// of a patch alone would then not show `is_document_of` which document they belong to.
     pub(super) fn rebirth(&self) -> Context {
-        self.birth()
+        self.known_birth()
             .filter(|birth| birth.earlier_count > 0)
             .map(|birth| birth.dot)
             .into_iter()
@@ -124,6 +124,11 @@ impl Object {
             Some(None) => return Value { expires_at, ..Value::json("{}") },
         };
         Value { content_type: ContentType::MessagePack, bytes, expires_at }
+    }
+
+    /// Returns the birth if it is a write that this object has seen. A client can name any dot.
+    fn known_birth(&self) -> Option<Birth> {
+        self.birth().filter(|birth| self.context.covers(birth.dot))
     }
 
     fn birth(&self) -> Option<Birth> {

@@ -38,6 +38,11 @@ impl Body {
         Self { map: Keyed::one(field, body), ..Self::default() }
     }
 
+    /// Returns the body that has only `body`, at `path`.
+    pub(crate) fn of_path(path: Vec<String>, body: Self) -> Self {
+        path.into_iter().rfold(body, |inner, name| Self::of_field(name, inner))
+    }
+
     /// Returns the floors that reset all counters at and below this place. The *floor* of a counter
     /// cell is the part of its totals that a reset has seen, not the floor of a context.
     pub(crate) fn floors(&self) -> Self {

@@ -21,7 +21,7 @@ use crate::object::body::Body;
 use crate::object::counter::Counter;
 use crate::object::join::DotStore;
 use crate::object::register::Entry;
-use crate::object::{Object, Path};
+use crate::object::{Object, Operation, Path};
 use crate::time::Day;
 
 /// The totals up to which a value includes the additions to its field. Nearly all values have none,
@@ -106,11 +106,23 @@ impl Object {
         }
         all
     }
+
+    /// Returns the resets of all that is included in the fields to which `operation` writes a value.
+    pub(super) fn included_at_values_of(&self, operation: &Operation) -> Body {
+        let mut all = Body::default();
+        for (path, _) in operation.parts().into_iter().filter(|(_, part)| part.value().is_some()) {
+            let counter = self.body.at(&path).map(|field| field.included_in(|_, _| true));
+            if let Some(counter) = counter.filter(|floors| !floors.is_empty()) {
+                all = all.joined(Body::of_path(path, Body { counter, ..Body::default() }));
+            }
+        }
+        all
+    }
 }
 
 impl Body {
     /// Returns all that the values of this field include, of those that `select` chooses.
-    pub(super) fn included_in(&self, select: impl Fn(Dot, &Entry) -> bool) -> Counter {
+    pub(crate) fn included_in(&self, select: impl Fn(Dot, &Entry) -> bool) -> Counter {
         let mut all = Counter::default();
         for (_, entry) in self.register.iter().filter(|(dot, entry)| select(*dot, entry)) {
             if let Some(floors) = entry.included.floors() {
@@ -151,6 +163,5 @@ fn included_at(body: &Body, dot: Dot) -> Option<Body> {
         path.push(name.clone());
         here = below;
     }
-    let floors = Body { counter, ..Body::default() };
-    Some(path.into_iter().rfold(floors, |inner, name| Body::of_field(name, inner)))
+    Some(Body::of_path(path, Body { counter, ..Body::default() }))
 }

@@ -55,6 +55,31 @@ impl Object {
         written
     }
 
+    /// Returns whether this is the delta of a change of some fields, whose context covers only a
+    /// part of the key.
+    #[must_use]
+    pub fn is_patch(&self) -> bool {
+        let has_fields =
+            !self.body.map.is_empty() || self.gone.iter().any(|(spot, _)| !spot.path.is_empty());
+        has_fields && self.marker().is_none()
+    }
+
+    /// Lets this delta of `operation` remove the edits that the arrays in `observed` keep, in the
+    /// fields to which it writes a value.
+    pub(super) fn remove_edits_kept_in(&mut self, observed: &Self, operation: &Operation) {
+        for (path, _) in operation.parts().into_iter().filter(|(_, part)| part.value().is_some()) {
+            let Some(field) = observed.body.at(&path) else { continue };
+            let mut kept = Context::default();
+            for (_, entry) in field.written() {
+                collect_kept(field, &entry.value, &mut kept);
+            }
+            if let Some(dots) = in_few_ranges(kept, observed).filter(|dots| !dots.is_empty()) {
+                self.gone.add(&Spot { path, part: Part::Type(TypeTag::Set) }, &dots);
+            }
+        }
+        self.gone.settle(&self.context);
+    }
+
     /// Notes that the author of this delta has seen these `dots`, which the delta does not remove.
     pub(super) fn note_seen(&mut self, dots: &Context) {
         let unnamed = dots.minus(&self.context);

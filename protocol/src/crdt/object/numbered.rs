@@ -135,14 +135,18 @@ impl Numbered<'_> {
     }
 
     /// Returns the dots of the session's latest write in `found`, and those that it would note
-    /// (`kept.rs`). The response to a repetition names only these, because its client has not seen the other content.
+    /// (`kept.rs`). The response to a repetition names only these, because its client has not seen
+    /// the other content.
     #[must_use]
     pub fn latest_dots(&self, found: &Object) -> Context {
         let last = found.context().max(self.session);
         let first_of_number = last >> FINGERPRINT_BITS << FINGERPRINT_BITS;
         let first = first_of_number.max(last.saturating_sub(DOTS_MAX - 1));
         let mut dots = found.kept_by(self.operation);
-        dots.join(&found.rebirth());
+        // If nothing is left of the write, the key may hold another document.
+        if (first..=last).any(|n| found.body.contains(Dot { actor: self.session, n })) {
+            dots.join(&found.rebirth());
+        }
         dots.insert_range(self.session, first.saturating_sub(1), last);
         dots
     }

@@ -33,8 +33,7 @@ impl Object {
                 (actor, Cell { p: cell.p.min(totals.p), n: cell.n.min(totals.n), ..*cell })
             });
             let field = Body { counter: Counter::from_cells(trimmed), ..Body::default() };
-            cells = cells
-                .joined(path.into_iter().rfold(field, |inner, name| Body::of_field(name, inner)));
+            cells = cells.joined(Body::of_path(path, field));
         }
 
         let mut delta = self.clone();
@@ -83,7 +82,9 @@ impl Object {
             let is_summed =
                 actor.summed_days().is_some() && first_end.is_some_and(|end| end <= through);
             let has_written_again = unseen.max(actor) > 0 && !self.is_new_to(seen, actor);
-            is_purged || is_summed || (has_written_again && seen_totals.is_none())
+            is_purged
+                || is_summed
+                || (has_written_again && seen_totals.is_none_or(SeenTotals::is_of_patch))
         };
         !self.reset_by(operation).into_iter().any(|body| has_additions_by(body, seen, &is_unseen))
     }

@@ -20,14 +20,26 @@ use crate::object::counter::{Cell, Counter};
 use crate::object::join::DotStore;
 use crate::object::{Object, Path, Totals};
 
-/// The totals of all counters of a key, at the time of a read.
+/// What the holder of a context knows of the counters of its key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SeenTotals(Vec<(Path, Vec<(Actor, Totals)>)>);
+pub struct SeenTotals {
+    /// The totals of all counters, at the time of a read.
+    counters: Vec<(Path, Vec<(Actor, Totals)>)>,
+    /// Whether the context is instead that of a patch, which tells nothing about other writes.
+    is_of_patch: bool,
+}
 
 /// The form within a context: the position of each actor, and its totals.
 type CompactTotals = Vec<(Path, Vec<(u32, u64, u64)>)>;
 
 impl SeenTotals {
+    /// What comes with the context in the response to a patch.
+    pub const OF_PATCH: Self = Self { counters: Vec::new(), is_of_patch: true };
+
+    pub(super) const fn is_of_patch(&self) -> bool {
+        self.is_of_patch
+    }
+
     /// Returns the totals of the counters in `object`.
     #[must_use]
     pub fn of(object: &Object) -> Self {
@@ -40,7 +52,7 @@ impl SeenTotals {
         let cells: Vec<_> =
             body.counter.iter().map(|(actor, cell)| (actor, cell.totals())).collect();
         if !cells.is_empty() {
-            self.0.push((path.clone(), cells));
+            self.counters.push((path.clone(), cells));
         }
         for (name, field) in body.map.iter().filter(|(_, field)| field.has_cells()) {
             path.push(name.clone());
@@ -52,11 +64,14 @@ impl SeenTotals {
     /// Returns whether the read has shown no counter.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.counters.is_empty()
     }
 
     /// Encodes the totals of the actors in `seen`. All others have ended, so theirs do not change.
     pub(crate) fn encode(&self, seen: &Context) -> Vec<u8> {
+        if self.is_of_patch {
+            return Vec::new();
+        }
         let actors: Vec<Actor> = seen.actors().collect();
         let compact_cell = |(actor, totals): &(Actor, Totals)| {
             let position = actors.binary_search(actor).ok()?;
@@ -64,7 +79,7 @@ impl SeenTotals {
         };
 
         let mut compact = CompactTotals::new();
-        for (path, cells) in &self.0 {
+        for (path, cells) in &self.counters {
             compact.push((path.clone(), cells.iter().filter_map(compact_cell).collect()));
         }
         codec::encode(&compact).to_vec()
@@ -72,6 +87,9 @@ impl SeenTotals {
 
     /// Decodes what `encode` has written for the same context.
     pub(crate) fn decode(bytes: &[u8], seen: &Context) -> Option<Self> {
+        if bytes.is_empty() {
+            return Some(Self::OF_PATCH);
+        }
         let actors: Vec<Actor> = seen.actors().collect();
         let cell = |(position, p, n): (u32, u64, u64)| {
             Some((*actors.get(position as usize)?, Totals { p, n }))
@@ -81,16 +99,17 @@ impl SeenTotals {
         for (path, cells) in codec::decode::<CompactTotals>(bytes).ok()? {
             counters.push((path, cells.into_iter().map(cell).collect::<Option<_>>()?));
         }
-        Some(Self(counters))
+        Some(Self { counters, is_of_patch: false })
     }
 
     /// Returns the body of a delta whose resets take only what was read. That concerns the actors
     /// that have written since, which are those of `unseen`.
     pub(super) fn limit_resets(&self, delta: &Body, unseen: &Context, path: &[String]) -> Body {
-        if !delta.has_cells() {
+        if !delta.has_cells() || self.is_of_patch {
             return delta.clone();
         }
-        let cells_here = self.0.iter().find(|(at, _)| at == path).map(|(_, cells)| &cells[..]);
+        let cells_here =
+            self.counters.iter().find(|(at, _)| at == path).map(|(_, cells)| &cells[..]);
         let limit = |(actor, cell): (Actor, &Cell)| {
             if unseen.max(actor) == 0 {
                 return (actor, *cell);

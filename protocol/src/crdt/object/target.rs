@@ -26,13 +26,15 @@ impl Operation {
         conflict == Conflict::DeleteWins && self.changes_fields()
     }
 
-    /// Returns whether the operation is a patch, or brings content to a single field.
+    /// Returns whether the operation is a patch, or leaves something in a single field: content, or
+    /// the removal mark of an element.
     #[must_use]
     pub fn changes_fields(&self) -> bool {
         if let Self::Patch(patch) = self {
             return !patch.is_whole();
         }
-        matches!(self, Self::MapUpdate { .. }) && self.brings_content()
+        let leaves_mark = matches!(self.target(), (_, Self::SetRemove { .. }));
+        matches!(self, Self::MapUpdate { .. }) && (self.brings_content() || leaves_mark)
     }
 
     /// Returns whether this is a whole write of a document.

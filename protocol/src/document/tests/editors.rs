@@ -1,14 +1,15 @@
 //! Tests of puts that keep edits: with the contexts that HTTP gives out, and at their limits.
 //! `protocol/tests/laws/fields/editors.rs` tries all short histories.
 
-use crate::causality::Context;
+use crate::causality::{Context, Dot};
 use crate::document::{Document, merge_patch, whole_write};
 use crate::error::RequestError;
 use crate::id::Actor;
 use crate::object::{
-    Conflict, Element, Limits, Numbered, Object, Operation, Patch, SeenTotals, validate_concurrent,
+    Conflict, ContentType, Element, Limits, MARKER_FIELD, Mint, Numbered, Object, Operation, Patch,
+    SeenTotals, Value, bind, validate_concurrent,
 };
-use crate::time::{Day, WallTime};
+use crate::time::{Day, Hlc, WallTime};
 
 const NOW: WallTime = WallTime(5);
 
@@ -64,7 +65,7 @@ impl Key {
         validate_concurrent(found, &delta, &Limits::default(), NOW, true)?;
         self.object.merge_into(&delta);
         self.object.prune_lww();
-        Ok((delta.written_context(), None))
+        Ok((delta.written_context(), delta.is_patch().then_some(SeenTotals::OF_PATCH)))
     }
 
     fn shown(&self) -> String {
@@ -78,6 +79,11 @@ fn edit(by: i64, element: i64) -> Operation {
         (vec!["tags".into()], Operation::SetAdd { element: Element::Int(element) }),
     ];
     Operation::Patch(Patch::new(parts).unwrap())
+}
+
+fn remove(element: i64) -> Operation {
+    let operation = Box::new(Operation::SetRemove { element: Element::Int(element) });
+    Operation::MapUpdate { field: "tags".into(), operation }
 }
 
 #[test]
@@ -94,6 +100,45 @@ fn the_context_of_a_write_lets_the_next_one_replace_what_it_has_kept() {
             assert_eq!(key.shown(), expected);
         }
     }
+}
+
+#[test]
+fn the_context_of_a_patch_revives_no_edits_that_an_unseen_put_has_taken_up() {
+    let mut key = Key::with(r#"{"n":10,"tags":[1,2]}"#);
+    let titled = key.write(&merge_patch(r#"{"title":true}"#).unwrap(), None).unwrap();
+    key.write(&edit(-3, 3), None).unwrap();
+    key.write(&remove(1), None).unwrap();
+    key.write(&whole_write(r#"{"n":50,"tags":[2,3]}"#).unwrap(), Some(&key.read())).unwrap();
+    key.write(&edit(-1, 4), None).unwrap();
+
+    key.write(&merge_patch(r#"{"n":20,"tags":[1,2]}"#).unwrap(), Some(&titled)).unwrap();
+    assert_eq!(key.shown(), r#"{"n":19,"tags":[1,2,4]}"#);
+}
+
+#[test]
+fn the_removal_of_an_element_reaches_no_later_document() {
+    let mut key = Key::with(r#"{"tags":[1]}"#);
+    let earlier = key.read();
+    key.write(&Operation::Delete, None).unwrap();
+    key.write(&whole_write(r#"{"tags":[1]}"#).unwrap(), None).unwrap();
+    assert_eq!(key.write(&remove(1), Some(&earlier)), Err(RequestError::NoDocument));
+}
+
+#[test]
+fn an_invented_birth_blocks_no_patch_and_enters_no_context() {
+    // The MessagePack of `[earlier_count, actor, n, date]`.
+    let birth = vec![0x94, 0x7f, 0x05, 0x7f, 0x00];
+    let value =
+        Value { content_type: ContentType::MessagePack, bytes: birth.into(), expires_at: None };
+    let operation = Box::new(Operation::Put { value });
+    let forging = Operation::MapUpdate { field: MARKER_FIELD.into(), operation };
+    let mint = Mint { dot: Dot { actor: Actor(9), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let mut key =
+        Key { object: bind(&forging, &mint, &Object::default()).unwrap(), ..Key::default() };
+    assert!(key.object.context_with_birth().covers(Dot { actor: Actor(5), n: 0x7f }));
+
+    let (written, _) = key.write(&edit(1, 1), Some(&key.read())).unwrap();
+    assert_eq!(written.max(Actor(5)), 0);
 }
 
 #[test]

@@ -82,7 +82,11 @@ impl Write {
 
         // Replicas have accepted all of the object before, so none validates it again.
         op.content.cause = ApplyCause::Handoff;
-        op.content.version = Some(WriteVersion { context: dots, hlc: object.hlc_max() });
+        op.content.version = Some(WriteVersion {
+            context: dots,
+            hlc: object.hlc_max(),
+            is_patch: operate.operation.changes_fields(),
+        });
         Ok(op)
     }
 

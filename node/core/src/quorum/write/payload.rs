@@ -35,6 +35,8 @@ pub(super) struct WriteContent {
 pub(super) struct WriteVersion {
     pub(super) context: Context,
     pub(super) hlc: Hlc,
+    /// Whether the write changes only some fields, so that its context is not that of the whole key.
+    pub(super) is_patch: bool,
 }
 
 /// The change itself, as long as a node may still need it.
@@ -92,7 +94,7 @@ impl WriteContent {
 
 impl WriteVersion {
     pub(super) fn of(delta: &Object) -> Self {
-        Self { context: delta.written_context(), hlc: delta.hlc_max() }
+        Self { context: delta.written_context(), hlc: delta.hlc_max(), is_patch: delta.is_patch() }
     }
 }
 
