@@ -26,11 +26,12 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Object;
 use shoal_protocol::time::Now;
 
+use super::outbox::Entry;
 use super::responses::is_transient;
 use super::{Effect, EntryId, Failure, Replica};
 
 impl Replica {
-    /// Handles the response to the read of a loaded entry.
+    /// Handles the response to the read of an unchecked entry.
     pub(super) fn check_for_copy(
         &mut self,
         now: Now,
@@ -42,21 +43,18 @@ impl Replica {
         let Ok(context) = Object::context_in(&got.object) else {
             return self.delivery.pause(now.instant, id, Duration::ZERO);
         };
-        if self.minter.has_writes_of_copy(&context) {
-            for loaded in self.outbox.unchecked_at(&place) {
-                self.give_up(loaded, Failure::Uncertain, out);
-            }
-            return;
-        }
-
+        let has_writes_of_copy = self.minter.has_writes_of_copy(&context);
         for open in self.outbox.unchecked_at(&place) {
-            if self.has_checked_document(open) && self.has_lost_document(now, open, got) {
+            if has_writes_of_copy && self.outbox.is_loaded(open) {
+                self.give_up(open, Failure::Uncertain, out);
+            } else if self.has_checked_document(open) && self.has_lost_document(now, open, got) {
                 self.refused(open, RequestError::NoDocument, out);
             }
         }
 
         // The write of a document needs a read of its own, for which this one serves.
-        let needs_read = self.outbox.entry(id).is_some_and(|entry| entry.needs_read());
+        let needs_read =
+            self.outbox.is_unchecked(id) && self.outbox.entry(id).is_some_and(Entry::needs_read);
         self.release_loaded(&place);
         if needs_read {
             self.on_read(now, id, got, out);

@@ -78,15 +78,13 @@ impl Replica {
             }
         }
 
-        // The other operations on a map read only if it is a document whose fields can end with it.
-        let can_end = conflict == Conflict::DeleteWins
-            || view
-                .shown
-                .document_lifetime(conflict, wall)
-                .is_some_and(|it| it.expires_at.is_some());
+        // The other changes of fields skip the read if the page holds the key, and it is no document.
+        let is_plain_map = conflict != Conflict::DeleteWins
+            && view.is_known
+            && view.shown.marker_dots().is_empty();
         let is_due = view.is_document && *operation != Operation::Delete
             || !changes.is_empty()
-            || operation.changes_fields() && can_end;
+            || operation.changes_fields() && !is_plain_map;
         let reads = (view.is_document || is_due).then_some(Reads { is_due, count: 0 });
         ReadPlan { reads, changes }
     }

@@ -47,6 +47,8 @@ pub(super) struct Outbox {
     failed: SortedSet<EntryId>,
     /// The entries of an earlier page or connection whose key was not read since (`copies`).
     unchecked: SortedSet<EntryId>,
+    /// The greatest id that an earlier page has used.
+    last_loaded: EntryId,
     /// The encoded size of all entries.
     bytes_count: usize,
     /// The greatest id that was used.
@@ -294,7 +296,7 @@ impl Outbox {
     /// Restores the outbox from stored entries. New entries get ids above `last`.
     pub(super) fn load(entries: SortedMap<EntryId, Entry>, last: EntryId) -> Self {
         let last = entries.last().map_or(last, |(id, _)| last.max(*id));
-        let mut outbox = Self { last, ..Self::default() };
+        let mut outbox = Self { last, last_loaded: last, ..Self::default() };
         for (id, entry) in entries {
             outbox.bytes_count += entry.bytes_count();
             if entry.failure().is_none() {
@@ -436,6 +438,10 @@ impl Outbox {
 
 // The rare cases: `documents`, `crowded`, `copies`, quotas and lost sessions.
 impl Outbox {
+    pub(super) fn is_loaded(&self, id: EntryId) -> bool {
+        id <= self.last_loaded
+    }
+
     pub(super) fn is_unchecked(&self, id: EntryId) -> bool {
         self.unchecked.contains(&id)
     }

@@ -286,3 +286,38 @@ fn a_put_behind_an_addition_to_a_crowded_key_keeps_the_additions_of_others() {
         assert_eq!(json(&server.object(&note())), r#"{"n":132,"seen":true}"#, "{conflict:?}");
     }
 }
+
+#[test]
+fn a_field_of_a_map_that_the_page_does_not_hold_ends_with_its_document() {
+    let (mut server, mut page, mut office) = holding(Conflict::Lww, "{}");
+    let end = WallTime(start().wall.0 + 5_000);
+    let mut session = whole_write(r#"{"user":1}"#).unwrap();
+    session.expire_by_default(Some(end));
+    deliver(&mut office, &mut server, session);
+    page.give(Input::Release(collection("notes")));
+
+    page.write(&note(), field("seen", Operation::Put { value: Value::json("true") }));
+    page.settle(&mut server);
+    assert_eq!(json(&server.object(&note())), r#"{"seen":true,"user":1}"#);
+    assert!(server.object(&note()).is_absent(Conflict::Lww, end));
+}
+
+#[test]
+fn a_restored_page_repeats_its_own_patch_although_the_original_has_written_the_key() {
+    let (mut server, mut original, _) = holding(Conflict::DeleteWins, "{}");
+    original.disconnect();
+    original.write(&place("other", "count"), add(1));
+    original.settle_store();
+    let mut copy = original.copy();
+    original.restart(true, 0);
+    deliver(&mut original, &mut server, vote("a"));
+    copy.settle(&mut server);
+    let given_up_count = copy.replica.given_up().len();
+
+    write(&mut copy, vote("b"));
+    finish_reads(&mut server, &mut copy);
+    copy.disconnect();
+    copy.settle(&mut server);
+    assert_eq!(json(&server.object(&note())), r#"{"a":true,"b":true,"n":2}"#);
+    assert_eq!(copy.replica.given_up().len(), given_up_count);
+}

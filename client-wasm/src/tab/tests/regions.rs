@@ -80,6 +80,11 @@ fn a_patched_counter_takes_a_new_session_in_another_region_and_other_keys_do_not
             level: None,
         };
         rig.act(|tab, out| tab.write(now(), write, out));
+
+        let object = Object::default().encode();
+        let context = EncodedContext(Bytes::from_static(b"sealed"));
+        let got = Got { object, context, replies: 2, weak: false, horizon: Day::NONE };
+        assert!(matches!(rig.respond(ClientResponse::Got(got)), Data(DataRequest::Get(_))));
     };
     // Returns the total of the acknowledged write.
     let ack = |rig: &mut Rig, actor: Actor| {
