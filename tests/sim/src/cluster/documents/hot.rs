@@ -234,6 +234,11 @@ impl Application<'_> {
             .chain(hot.copies.last().map(|copy| copy.date))
             .max();
         let date = latest.unwrap_or_default().next(client_clock(world.now, 0).wall);
+        // The model cannot tell whether a marker is left, if pruning decides that.
+        if object.is_absent(Conflict::DeleteWins, WallTime(0)) {
+            hot.first_of_document = hot.log.len();
+            hot.is_brought_back = false;
+        }
         let observed = Observed { object, contexts: vec![context] };
         hot.copies.push(Snapshot {
             observed,
@@ -247,10 +252,6 @@ impl Application<'_> {
         // A put replaces the values that may be pruned, and the hidden fields that may be purged.
         // No device keeps such a read.
         let is_deleted = hot.spec.conflict() == Conflict::DeleteWins && hot.model.read(0).is_none();
-        if is_deleted {
-            hot.first_of_document = hot.log.len();
-            hot.is_brought_back = false;
-        }
         if !is_determined || is_deleted {
             let request = request::draw_put(&mut world.dice);
             let copy = Some(hot.copies.len() - 1);
