@@ -261,7 +261,7 @@ pub enum RequestError {
     CounterChanged,
     /// The operation changes fields of a document that does not exist, in a keyspace with
     /// `delete_wins`. Nothing changed.
-    #[error("no document is at this key; insert or put a whole document before updating it")]
+    #[error("the document is absent, or was deleted since it was read; read it again, or insert it")]
     NoDocument,
     /// The query is invalid. Nothing was read.
     #[error("bad query at `{place}`: {reason}")]
