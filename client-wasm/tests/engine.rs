@@ -107,8 +107,7 @@ impl Page {
 
     fn add(&mut self, key: &str, by: &str) {
         let change = texts(&["add", "int", by]);
-        let actions =
-            self.engine.write(1.0, texts(&["app", "list", key]), texts(&["wanted"]), change);
+        let actions = self.engine.write(1.0, texts(&["app", "list", key]), texts(&[]), change);
         self.perform(actions.unwrap());
     }
 }

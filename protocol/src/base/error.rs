@@ -261,7 +261,9 @@ pub enum RequestError {
     CounterChanged,
     /// The operation changes fields of a document that does not exist, in a keyspace with
     /// `delete_wins`. Nothing changed.
-    #[error("the document is absent, or was deleted since it was read; read it again, or insert it")]
+    #[error(
+        "the document is absent, or was deleted since it was read; read it again, or insert it"
+    )]
     NoDocument,
     /// The query is invalid. Nothing was read.
     #[error("bad query at `{place}`: {reason}")]

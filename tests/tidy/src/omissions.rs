@@ -80,13 +80,13 @@ mod tests {
 
     #[test]
     fn a_message_omits_no_field() {
-        let found = broken("protocol/src/peer.rs", "pub level: Option<u8>,");
+        let found = broken("protocol/src/messages/peer.rs", "pub level: Option<u8>,");
         assert!(matches!(&found[..], [one] if one.contains("is omitted")), "{found:?}");
     }
 
     #[test]
     fn a_hashed_struct_omits_only_its_last_field() {
-        let path = "protocol/src/client/keyspace.rs";
+        let path = "protocol/src/placement/keyspace.rs";
         assert!(broken(path, "pub level: Option<BTreeMap<u8, id::Actor>>,").is_empty());
         let found = broken(path, "pub level: Option<u8>, pub more: bool,");
         assert!(matches!(&found[..], [one] if one.contains("take the position")), "{found:?}");

@@ -1,4 +1,4 @@
-//! Patches that are refused, or whose outcome is unknown.
+//! Patches that are refused, or whose outcome is unknown. Each reads its key first.
 
 use shoal_protocol::object::{Patch, TypeTag, Value};
 
@@ -29,7 +29,7 @@ async fn votes(key: &Key) -> Option<View> {
 #[tokio::test(start_paused = true)]
 async fn the_next_patch_does_not_deliver_the_addition_of_an_unknown_one() {
     let (cluster, client, key) = start(1).await;
-    cluster.script("a", &[Act::DropBefore]);
+    cluster.script("a", &[Act::Respond, Act::DropBefore]);
     cluster.set_up("a", false);
     let error = key.operate(vote()).await.unwrap_err();
     cluster.set_up("a", true);
@@ -45,7 +45,7 @@ async fn a_superseded_patch_counts_once_even_if_an_earlier_attempt_was_stored() 
     let superseded = Act::Say(RequestError::Superseded { hlc: Hlc(1) });
     for (at_a, at_b) in [(superseded.clone(), Act::Respond), (Act::ApplyThenDrop, superseded)] {
         let (cluster, _client, key) = start(2).await;
-        cluster.script("a", &[at_a]);
+        cluster.script("a", &[Act::Respond, at_a]);
         cluster.script("b", &[at_b]);
         key.operate(vote()).await.unwrap();
         assert_eq!(votes(&key).await, Some(View::Counter(1)));
@@ -56,7 +56,6 @@ async fn a_superseded_patch_counts_once_even_if_an_earlier_attempt_was_stored() 
 async fn a_patch_that_meets_another_type_is_bound_to_a_read_and_at_last_by_a_node() {
     let (cluster, client, key) = start(1).await;
     key.operate(crate::nested::wrap(&["last".into()], Operation::Enable)).await.unwrap();
-    cluster.script("a", &[Act::Say(WRONG_TYPE)]);
     assert!(!key.operate(vote()).await.unwrap().at_least_once);
     key.read()
         .await
@@ -70,7 +69,7 @@ async fn a_patch_that_meets_another_type_is_bound_to_a_read_and_at_last_by_a_nod
     batch.send().await.unwrap().remove(0).unwrap();
     assert_eq!(votes(&key).await, Some(View::Counter(2)));
 
-    cluster.script("a", &[Act::Say(WRONG_TYPE), Act::Respond, Act::Say(WRONG_TYPE)]);
+    cluster.script("a", &[Act::Respond, Act::Say(WRONG_TYPE)]);
     assert!(key.operate(vote()).await.unwrap().at_least_once);
 }
 

@@ -69,10 +69,10 @@ async fn unknown_patches_bring_no_further_session_into_other_keys() {
     for _ in 0..10 {
         busy.add(1).await.unwrap();
         other.operate(patch.clone()).await.unwrap();
-        cluster.script("a", &[Act::ApplyThenDrop, DISK_FULL]);
+        cluster.script("a", &[Act::Respond, Act::ApplyThenDrop, DISK_FULL]);
         let mut batch = client.batch();
         batch.operate(&other, patch.clone());
-        batch.send().await.unwrap();
+        assert!(batch.send().await.unwrap().remove(0).unwrap_err().operation().is_some());
     }
     assert_eq!(sessions_count(&cluster), 1);
     assert_eq!(busy.read().await.unwrap(), 10);
@@ -89,10 +89,10 @@ async fn an_unknown_patch_costs_successive_processes_one_further_session() {
         let client = connect_with(&cluster, builder).await;
         let key = client.keyspace("cache").await.unwrap().key("k").unwrap();
         if round == 0 {
-            cluster.script("a", &[Act::ApplyThenDrop, DISK_FULL]);
+            cluster.script("a", &[Act::Respond, Act::ApplyThenDrop, DISK_FULL]);
             let mut batch = client.batch();
             batch.operate(&key, patch.clone());
-            batch.send().await.unwrap();
+            assert!(batch.send().await.unwrap().remove(0).unwrap_err().operation().is_some());
         } else {
             key.operate(patch.clone()).await.unwrap();
         }

@@ -294,12 +294,5 @@ impl History {
 /// Returns the context in a sealed context, without checking the seal: the checkers have no keys.
 #[must_use]
 pub(super) fn opened(sealed: &EncodedContext) -> Context {
-    let bytes = &sealed.0;
-    Context::decode(&bytes[SEAL_HEAD..bytes.len() - SEAL_TAIL])
-        .expect("nodes seal canonical contexts")
+    sealed.claim().expect("nodes seal canonical contexts")
 }
-
-/// Bytes before and after the context in a sealed context: version and hash of the place; id of the
-/// key and MAC.
-const SEAL_HEAD: usize = 9;
-const SEAL_TAIL: usize = 17;
