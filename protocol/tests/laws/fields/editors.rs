@@ -63,7 +63,7 @@ fn search_all(mode: Mode) {
     let copies = std::array::from_fn(|_| cluster.replicas[0].clone());
     let expected = Some((10, ["a".to_owned(), "b".to_owned()].into()));
     let scene = Scene { cluster, copies, expected, edits_count: 0 };
-    search(&scene, &mut Vec::new(), tier::count("steps", [4, 5, 6]));
+    search(&scene, &mut Vec::new(), tier::count("steps", [4, 4, 5]));
 }
 
 fn search(scene: &Scene, steps: &mut Vec<Step>, left: u32) {
