@@ -394,6 +394,11 @@ impl<'a> Planner<'a> {
             };
             self.operate(path, operation);
         }
+        if values.len() > 1 && !path.is_empty() && !shown.is_empty() && !self.is_mixed {
+            for reset in resets_for(values) {
+                self.operate(path, reset);
+            }
+        }
         Ok(())
     }
 
@@ -446,6 +451,15 @@ fn as_base_of(value: &Value, edits: &View) -> Option<View> {
 
 fn is_base(value: &Value) -> bool {
     value.integer().is_some() || value.elements().is_some()
+}
+
+/// Returns the removals of the edits that would apply to these siblings. A replacement is not
+/// enough, because it leaves the edits that its own value has taken up.
+fn resets_for<'v>(values: impl IntoIterator<Item = &'v Value> + Clone) -> Vec<Operation> {
+    let has_number = values.clone().into_iter().any(|value| value.integer().is_some());
+    let has_array = values.into_iter().any(|value| value.elements().is_some());
+    let resets = [(has_number, Operation::CounterReset), (has_array, Operation::SetClear)];
+    resets.into_iter().filter_map(|(is_needed, reset)| is_needed.then_some(reset)).collect()
 }
 
 fn values_in(types: &[View]) -> Option<&[Value]> {

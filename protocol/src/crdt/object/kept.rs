@@ -69,10 +69,7 @@ impl Object {
     pub(super) fn remove_edits_kept_in(&mut self, observed: &Self, operation: &Operation) {
         for (path, _) in operation.parts().into_iter().filter(|(_, part)| part.value().is_some()) {
             let Some(field) = observed.body.at(&path) else { continue };
-            let mut kept = Context::default();
-            for (_, entry) in field.written() {
-                collect_kept(field, &entry.value, &mut kept);
-            }
+            let kept = field.kept_by_all_arrays();
             if let Some(dots) = in_few_ranges(kept, observed).filter(|dots| !dots.is_empty()) {
                 self.gone.add(&Spot { path, part: Part::Type(TypeTag::Set) }, &dots);
             }
@@ -120,6 +117,19 @@ impl Object {
     fn has_floor_above_included(&self) -> bool {
         let floor = self.context.floor();
         !floor.is_none() && includes_ended(&self.body, floor)
+    }
+}
+
+impl Body {
+    /// Returns the edits of this field that change none of its arrays; none if it has no array.
+    pub(super) fn kept_by_all_arrays(&self) -> Context {
+        let arrays = self.written().filter(|(_, entry)| entry.value.elements().is_some());
+        let kept_by_each = arrays.map(|(_, entry)| {
+            let mut kept = Context::default();
+            collect_kept(self, &entry.value, &mut kept);
+            kept
+        });
+        kept_by_each.reduce(|all, kept| all.minus(&all.minus(&kept))).unwrap_or_default()
     }
 }
 

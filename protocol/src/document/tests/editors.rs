@@ -116,6 +116,19 @@ fn the_context_of_a_patch_revives_no_edits_that_an_unseen_put_has_taken_up() {
 }
 
 #[test]
+fn a_further_sibling_gets_no_edits_that_a_put_has_taken_up() {
+    let mut key = Key::with(r#"{"n":10,"tags":[1,2]}"#);
+    key.write(&edit(-3, 3), None).unwrap();
+    key.write(&remove(1), None).unwrap();
+    key.write(&whole_write(r#"{"n":7,"tags":[2,3]}"#).unwrap(), None).unwrap();
+    for (field, json) in [("n", "20"), ("tags", "[1]")] {
+        let operation = Box::new(Operation::AddSibling { value: Value::json(json) });
+        key.write(&Operation::MapUpdate { field: field.into(), operation }, None).unwrap();
+    }
+    assert_eq!(key.shown(), r#"{"n":20,"tags":[1]}"#);
+}
+
+#[test]
 fn the_removal_of_an_element_reaches_no_later_document() {
     let mut key = Key::with(r#"{"tags":[1]}"#);
     let earlier = key.read();

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use shoal_protocol::object::{Operation, Path, View};
 
-use super::{ImportStep, as_base_of, is_base, values_in};
+use super::{ImportStep, as_base_of, is_base, resets_for, values_in};
 use crate::bulk::import::merged::types_of;
 
 /// Changes `steps` so that the values in `current` stay, and are not added again. `has_edits` gets
@@ -54,22 +54,17 @@ pub(in crate::bulk::import) fn keep_present_values<'a>(
 
             // A replacement would also remove a counter or a set that shows by itself. A reset
             // removes one kind of edits and its bases.
-            let (copies, removal) =
+            let (copies, removals) =
                 if views.iter().any(|view| matches!(view, View::Counter(_) | View::Set(_))) {
-                    (
-                        present,
-                        Some(if value.integer().is_some() {
-                            Operation::CounterReset
-                        } else {
-                            Operation::SetClear
-                        }),
-                    )
+                    (present, resets_for([&value]))
                 } else if let Some((last, others)) = present.split_last() {
-                    (others, Some(Operation::Replace { value: last.clone() }))
+                    let mut removals = vec![Operation::Replace { value: last.clone() }];
+                    removals.extend(resets_for(present.iter().chain([&value])));
+                    (others, removals)
                 } else {
-                    (present, None)
+                    (present, Vec::new())
                 };
-            replaces = removal.is_none();
+            replaces = removals.is_empty();
             if rewritten.insert(path) {
                 let here = |stage: u32, operation: Operation| ImportStep {
                     stage,
@@ -81,7 +76,7 @@ pub(in crate::bulk::import) fn keep_present_values<'a>(
                         .iter()
                         .map(|copy| here(0, Operation::AddSibling { value: copy.clone() })),
                 );
-                all.extend(removal.map(|removal| here(REPLACEMENT_STAGE, removal)));
+                all.extend(removals.into_iter().map(|removal| here(REPLACEMENT_STAGE, removal)));
             }
         }
 

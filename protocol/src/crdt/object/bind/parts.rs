@@ -69,6 +69,12 @@ impl Binding<'_> {
         // A number begins where the numbers beside it do.
         let is_number = value.integer().is_some();
         let mut counter = here.included_in(|dot, _| is_number && self.seen.covers(dot));
+        // Likewise, an array gets no edits that those beside it have taken up.
+        if here.has_element_edits() && value.elements().is_some() {
+            let kept = here.kept_by_all_arrays();
+            let seen = kept.minus(&kept.minus(self.seen));
+            self.replace(Part::Type(TypeTag::Set), &seen);
+        }
 
         if (here.has_element_edits() || here.counter.is_live())
             && let cutoff @ WallTime(1..) = here.cutoff(Conflict::Siblings, self.mint.hlc.wall())

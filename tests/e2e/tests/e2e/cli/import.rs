@@ -294,6 +294,13 @@ fn the_edits_of_a_field_do_not_apply_to_an_imported_sibling() {
         let shown: Value = serde_json::from_str(&dev.run(&["export", "app"]).ok()).unwrap();
         assert_eq!(shown["value"], wanted["value"]);
     }
+
+    // Nor do they apply to the siblings of a record that replaces the values.
+    dev.run(&["patch", "app/c/k", "--add", "n=-3", "--set-remove", "tags=a"]).ok();
+    let wanted = record(&json!({ "n": [1, 2], "tags": [["b"], ["a"]], "new": [["a"]] }));
+    dev.place.run_with(&["import", "app"], wanted.to_string().as_bytes()).ok();
+    let shown: Value = serde_json::from_str(&dev.run(&["export", "app"]).ok()).unwrap();
+    assert_eq!(shown["value"], wanted["value"]);
 }
 
 #[test]
