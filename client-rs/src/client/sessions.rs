@@ -82,8 +82,8 @@ impl Engine {
         locked(&self.spare_sessions).retain(|spare| !Arc::ptr_eq(&spare.session, session));
     }
 
-    /// Ends the use of the sessions, and returns one for the next process. A spare one is preferred:
-    /// with the main one, each process would bring a further spare into the same key.
+    /// Ends the use of the sessions, and returns one for the next process. A spare one is
+    /// preferred: with the main one, each process would bring a further spare into the same key.
     pub(super) fn suspend(&self) -> Option<StoredSession> {
         let main = locked(&self.session).take();
         let spares = std::mem::take(&mut *locked(&self.spare_sessions));

@@ -97,8 +97,8 @@ impl Replica {
 pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
     // Tell the node what the writer had seen, if the operation's effect depends on that.
     let mut seen = Seen::default();
-    // A read of a busy key is outdated at once, so the node reads instead, if the write replaces all
-    // that it finds. Any other has learned from its read what it replaces.
+    // A read of a busy key is outdated at once, so the node reads instead, if the write replaces
+    // all that it finds. Any other has learned from its read what it replaces.
     let has_read = entry.has_read();
     let is_offline = has_read && !entry.changes_all()
         || !is_written_online && (entry.reads.is_some() || entry.operation.value().is_some());

@@ -78,7 +78,8 @@ impl Replica {
             }
         }
 
-        // The other changes of fields skip the read if the page holds the key, and it is no document.
+        // The other changes of fields skip the read if the page holds the key, and it is no
+        // document.
         let is_plain_map = conflict != Conflict::DeleteWins
             && view.is_known
             && view.shown.marker_dots().is_empty();
@@ -302,7 +303,8 @@ impl FinishedRead<'_> {
             self.wall,
         )?;
 
-        // Without a copy, only the timestamp tells that an offline patch was for an earlier document.
+        // Without a copy, only the timestamp tells that an offline patch was for an earlier
+        // document.
         let is_for_earlier_document = !has_copy
             && !self.is_online
             && entry.operation.needs_document(self.conflict)

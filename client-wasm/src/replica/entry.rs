@@ -47,8 +47,8 @@ pub(super) struct Entry {
     pub(super) stage: Stage,
     /// `None` unless the entry may have to read its key from a node (`documents`).
     pub(super) reads: Option<Reads>,
-    /// For the write of a document (`documents`): the fields that it changes. In these it also replaces
-    /// older content that its writer had not seen.
+    /// For the write of a document (`documents`): the fields that it changes. In these it also
+    /// replaces older content that its writer had not seen.
     pub(super) changes: Vec<Path>,
     /// A delta that removes that older content, and the session's expired additions. `seen` has its
     /// proof once the entry has read.

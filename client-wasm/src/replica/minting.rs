@@ -101,8 +101,8 @@ impl Minter {
         WallTime(wall.0.saturating_add_signed(self.correction_ms))
     }
 
-    /// Notes a node's time, which has arrived when the browser's clock showed `own`. Returns whether
-    /// the correction has changed.
+    /// Notes a node's time, which has arrived when the browser's clock showed `own`. Returns
+    /// whether the correction has changed.
     pub(super) fn correct_clock(&mut self, own: WallTime, node: NodeTime) -> bool {
         // The response took up to the whole round trip, and most likely half of it.
         let round_trip_ms = u64::try_from(node.round_trip.as_millis()).unwrap_or(0);

@@ -213,8 +213,8 @@ impl Outbox {
             return self.dequeue(id, &entry.place, &acked, entry.writes);
         }
 
-        // The node has put the addition into one total with those of other clients. Each later entry
-        // has seen its own part of that total, and this addition.
+        // The node has put the addition into one total with those of other clients. Each later
+        // entry has seen its own part of that total, and this addition.
         let mut resetting = self.later_at(id, &entry.place);
         resetting.retain(|later| self.entry(*later).is_some_and(Entry::may_reset_counters));
         for later in &resetting {

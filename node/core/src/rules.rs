@@ -60,7 +60,8 @@ pub enum Rule {
     PutsWin,
     /// A key gets its first counter, set or flag only if a read quorum has nothing for it.
     FirstTypeNeedsQuorum,
-    /// A change of fields is checked against a quorum read: its types, and which document it is for.
+    /// A change of fields is checked against a quorum read: its types, and which document it is
+    /// for.
     FieldsAreChecked,
     /// A field that would get no expiry gets that of its document.
     FieldsEndWithDocument,

@@ -133,9 +133,11 @@ impl<'a> TrialWrite<'a> {
         if limits.is_empty() {
             return Ok(());
         }
-        let [before, after] = [self.before, &self.after].map(|object| {
+        let json_of = |object| {
             Document::of(&self.view(object)).map(|document| document.json).unwrap_or_default()
-        });
+        };
+        let before = json_of(self.before);
+        let after = json_of(&self.after);
         FieldLimit::first_exceeded(&limits, &before, &after).map_or(Ok(()), |limit| {
             let field = WriteRefusal::name(&limit.path);
             Err(WriteRefusal::Grows { field, max_bytes: limit.max_bytes })

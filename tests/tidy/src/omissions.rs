@@ -16,21 +16,21 @@ const NAMED: &[&str] = &[
     "node/server/src/json/",
     "node/src/bulk/backup/",
     "node/src/data/",
-    "protocol/src/policy/",
+    "protocol/src/access/policy/",
 ];
 
 /// The fields that may be omitted, each with its file and the reason.
 const OMITTED: &[(&str, &str, &str)] = &[
     ("client-rs/src/watching/position.rs", "handled", "applications store positions"),
     ("node/core/src/cluster/metadata/encoding.rs", "standing", "cluster metadata is hashed"),
-    ("protocol/src/client/keyspace.rs", "level", "cluster metadata is hashed"),
-    ("protocol/src/conditional.rs", "rules", "a ledger stores the digest of a change"),
-    ("protocol/src/id.rs", "is_spread", "cluster metadata is hashed"),
-    ("protocol/src/layout.rs", "areas", "cluster metadata is hashed"),
-    ("protocol/src/layout.rs", "region", "cluster metadata is hashed"),
-    ("protocol/src/object/versioned.rs", "lifetime_ms", "a ledger is part of an object"),
-    ("protocol/src/region.rs", "consistent_regions", "the id of a layout is a hash"),
-    ("protocol/src/watch/cursor.rs", "horizon", "applications store cursors"),
+    ("protocol/src/placement/keyspace.rs", "level", "cluster metadata is hashed"),
+    ("protocol/src/consistent/conditional.rs", "rules", "a ledger stores the digest of a change"),
+    ("protocol/src/base/id.rs", "is_spread", "cluster metadata is hashed"),
+    ("protocol/src/placement/layout.rs", "areas", "cluster metadata is hashed"),
+    ("protocol/src/placement/layout.rs", "region", "cluster metadata is hashed"),
+    ("protocol/src/consistent/versioned.rs", "lifetime_ms", "a ledger is part of an object"),
+    ("protocol/src/placement/region.rs", "consistent_regions", "the id of a layout is a hash"),
+    ("protocol/src/messages/watch/cursor.rs", "horizon", "applications store cursors"),
 ];
 
 /// Finds each omitted field that is not listed, or is not the last one of its struct.

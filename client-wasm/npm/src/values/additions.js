@@ -1,9 +1,9 @@
 // Sums the additions to a counter, apart from those that written numbers include.
 //
-// Shape: each writer has a cell with its running totals, and with the parts of them that a reset has
-// taken away. A written number lists the totals that it includes in the form of such resets. Tombstone
-// GC replaces the cells of old writers by one for a span of days, but not everywhere at once. So all
-// cells in such a span are compared as one.
+// Shape: each writer has a cell with its running totals, and with the parts of them that a reset
+// has taken away. A written number lists the totals that it includes in the form of such resets.
+// Tombstone GC replaces the cells of old writers by one for a span of days, but not everywhere at
+// once. So all cells in such a span are compared as one.
 // Invariant: the results are those of `Counter::beyond_floors` in
 // `protocol/src/crdt/object/counter/sum.rs`. `test/object.test.mjs` compares them.
 

@@ -17,9 +17,9 @@
 //! Source: docs/design/data-model.md#binding.
 //! Invariants: whole writes, and `Replace` and `Delete` at the top level, cover the whole observed
 //! context, because a client may hold nothing but an encoded context. The exception is an observer
-//! that lacks a write (see `remove_all`), and the edits that a write keeps (`kept.rs`). Every other operation covers only dots of its own actor,
-//! and declares in `gone` which dots are gone from its place. A bound delta is always merged, even
-//! if its dot is known already.
+//! that lacks a write (see `remove_all`), and the edits that a write keeps (`kept.rs`). Every other
+//! operation covers only dots of its own actor, and declares in `gone` which dots are gone from its
+//! place. A bound delta is always merged, even if its dot is known already.
 
 mod parts;
 

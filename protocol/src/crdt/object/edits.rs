@@ -3,8 +3,8 @@
 //!
 //! Shape: a field keeps written values in its register, and edits in its counter, its set and its
 //! removal `marks`. They merge separately, and a read applies the edits to each shown value that is
-//! a `base` for them, except the additions that a number has `included`. When the last shown value expires, so do the edits that are dated before that
-//! moment, the field's *cutoff*.
+//! a `base` for them, except the additions that a number has `included`. When the last shown value
+//! expires, so do the edits that are dated before that moment, the field's *cutoff*.
 //! Source: docs/design/fields.md.
 //! Invariant: an edit never changes a stored value, so concurrent edits cannot undo each other.
 
@@ -75,7 +75,8 @@ impl Body {
     }
 
     /// Returns the sum of the additions that show without a written number; `None` if there are
-    /// none. Those before the `cutoff` have expired, and so has all that the expired values include.
+    /// none. Those before the `cutoff` have expired, and so has all that the expired values
+    /// include.
     pub(super) fn sum_since(&self, cutoff: WallTime, conflict: Conflict) -> Option<i128> {
         if cutoff.0 == 0 || !self.counter.is_live() {
             return self.counter.sum_since(cutoff);

@@ -1,10 +1,10 @@
 //! The additions that a written number includes.
 //!
-//! A post has 0 views, and a site adds 100. Ben reads it, and puts it back with `"views": 100`. Ada,
-//! who has read it earlier, puts it back with `"views": 0`, and her put wins. Had Ben's put reset
-//! the counter, the field would show 0. So a written number resets nothing. It notes the totals that
-//! its writer has seen, and shows with the additions beyond those. Ben's shows 100 + 0, and Ada's
-//! 0 + 100.
+//! A post has 0 views, and a site adds 100. Ben reads it, and puts it back with `"views": 100`.
+//! Ada, who has read it earlier, puts it back with `"views": 0`, and her put wins. Had Ben's put
+//! reset the counter, the field would show 0. So a written number resets nothing. It notes the
+//! totals that its writer has seen, and shows with the additions beyond those. Ben's shows 100 + 0,
+//! and Ada's 0 + 100.
 //!
 //! Shape: the totals have the form of counter floors (`counter.rs`), but belong to one register
 //! entry, and vanish with it. A write is bound with ordinary resets first, and `include_resets`
@@ -107,7 +107,8 @@ impl Object {
         all
     }
 
-    /// Returns the resets of all that is included in the fields to which `operation` writes a value.
+    /// Returns the resets of all that is included in the fields to which `operation` writes a
+    /// value.
     pub(super) fn included_at_values_of(&self, operation: &Operation) -> Body {
         let mut all = Body::default();
         for (path, _) in operation.parts().into_iter().filter(|(_, part)| part.value().is_some()) {

@@ -1,10 +1,10 @@
 //! The edits of elements that a written array keeps.
 //!
 //! A post has the tags `["a"]`, and a client adds `"z"`. Ben reads it, and puts it back with
-//! `["a","z"]`. Ada, who has read it earlier, puts it back with `["a"]`, and her put wins. Had Ben's
-//! put removed the addition, `"z"` would be gone. So an array removes only the edits that would
-//! change it: additions of elements that it lacks, and removal marks of elements that it has. It
-//! *keeps* the others, for the sake of concurrent arrays.
+//! `["a","z"]`. Ada, who has read it earlier, puts it back with `["a"]`, and her put wins. Had
+//! Ben's put removed the addition, `"z"` would be gone. So an array removes only the edits that
+//! would change it: additions of elements that it lacks, and removal marks of elements that it has.
+//! It *keeps* the others, for the sake of concurrent arrays.
 //!
 //! Shape: a write is bound as if it removed all that it has seen, and `keep_edits` then takes the
 //! kept dots out of its removals. The delta *notes* these dots, so that the context in the response

@@ -5,7 +5,8 @@
 //! fields is checked against a quorum read, which shows the key's types, which document it holds
 //! (`birth.rs`), and when that ends.
 //! Source: docs/design/requests.md#the-read-before-a-write.
-//! Invariant: each function gives the same result for an excerpt (`footprint.rs`) as for its object.
+//! Invariant: each function gives the same result for an excerpt (`footprint.rs`) as for its
+//! object.
 
 use crate::causality::{Context, Dot};
 use crate::error::RequestError;
@@ -172,8 +173,8 @@ impl Object {
         }
     }
 
-    /// Gives each field of a patch the expiry that it has in this document at `wall`, or else that of
-    /// the document. This is for a writer that had no copy to take them from.
+    /// Gives each field of a patch the expiry that it has in this document at `wall`, or else that
+    /// of the document. This is for a writer that had no copy to take them from.
     pub fn keep_lifetimes_in(&self, operation: &mut Operation, conflict: Conflict, wall: WallTime) {
         let Operation::Patch(patch) = operation else { return };
         let Some(document) = self.document_lifetime(conflict, wall) else { return };

@@ -24,8 +24,8 @@ impl Node {
         });
     }
 
-    /// Returns whether a value of a consistent keyspace may be deleted late, because the clocks are not
-    /// trusted yet after a start.
+    /// Returns whether a value of a consistent keyspace may be deleted late, because the clocks are
+    /// not trusted yet after a start.
     pub(crate) fn has_late_expiries(&self, now: Instant) -> bool {
         let Some(clocks) = self.cluster.expiry_clock(now).since_start else { return false };
         let next_expiry = self.replica.store().row_stats().next_expiry;

@@ -2,8 +2,8 @@
 //! their end.
 //!
 //! A value is *lapsed* from when most clocks have passed its expiry until it is deleted. The
-//! delete waits while the clocks are not trusted, as after a start of the whole cluster, and while a
-//! transaction holds the key. A lapsed value is neither present nor absent: to show it would be
+//! delete waits while the clocks are not trusted, as after a start of the whole cluster, and while
+//! a transaction holds the key. A lapsed value is neither present nor absent: to show it would be
 //! wrong if the clocks are right, and to let a write take it for absent would erase it if they are
 //! wrong.
 //!

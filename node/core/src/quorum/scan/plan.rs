@@ -150,8 +150,8 @@ impl QueryPlan {
             }
         }
 
-        // Each index is a list of its own. A row that changes its branch could leave one list before
-        // that is read, and enter the other one afterwards.
+        // Each index is a list of its own. A row that changes its branch could leave one list
+        // before that is read, and enter the other one afterwards.
         if plan.indexes.len() > 1 && needs_entries_at_once(selection) {
             return None;
         }

@@ -35,7 +35,8 @@ pub(super) struct WriteContent {
 pub(super) struct WriteVersion {
     pub(super) context: Context,
     pub(super) hlc: Hlc,
-    /// Whether the write changes only some fields, so that its context is not that of the whole key.
+    /// Whether the write changes only some fields, so that its context is not that of the whole
+    /// key.
     pub(super) is_patch: bool,
 }
 

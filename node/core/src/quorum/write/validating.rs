@@ -5,8 +5,8 @@
 //! All other refusals are about the replica, such as a failed disk, and the next primary is asked.
 //!
 //! One replica is not enough to tell that a key has no type yet, because it may have missed the
-//! first write. So it refuses a counter, a set or a flag as `Absent`, and further replicas are asked
-//! until one has the key, or a read quorum has been asked.
+//! first write. So it refuses a counter, a set or a flag as `Absent`, and further replicas are
+//! asked until one has the key, or a read quorum has been asked.
 //!
 //! Invariant: a refusal reaches the client only if no replica can have accepted the write.
 //! Source: docs/design/requests.md#writes.

@@ -145,8 +145,8 @@ impl Document {
         expiries.filter(move |at| (earliest..=latest).contains(at)).chain([earliest])
     }
 
-    /// Returns the expiries that a node may give to a patch that is sent `now`. There are several if
-    /// its document may end meanwhile, or pruning decides which marker is left.
+    /// Returns the expiries that a node may give to a patch that is sent `now`. There are several
+    /// if its document may end meanwhile, or pruning decides which marker is left.
     pub(super) fn inherited_ends(&self, now: Instant) -> Vec<Option<WallTime>> {
         if self.spec.conflict() == Conflict::DeleteWins {
             return Vec::new();
