@@ -747,7 +747,8 @@ mod tests {
     fn the_siblings_of_a_field_replace_another_order_and_another_type() {
         let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
         let record = map(register(&["1", "2"]));
-        assert_eq!(planned(&record, &map(register(&["2", "1"])), Counters::Set).len(), 2);
+        // The values, and the reset of the additions that would apply to the second one.
+        assert_eq!(planned(&record, &map(register(&["2", "1"])), Counters::Set).len(), 3);
         assert_eq!(planned(&record, &map(View::Flag(true)), Counters::Set).len(), 3);
     }
 
