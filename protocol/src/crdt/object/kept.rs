@@ -69,7 +69,7 @@ impl Object {
     pub(super) fn remove_edits_kept_in(&mut self, observed: &Self, operation: &Operation) {
         for (path, _) in operation.parts().into_iter().filter(|(_, part)| part.value().is_some()) {
             let Some(field) = observed.body.at(&path) else { continue };
-            let kept = field.kept_by_all_arrays();
+            let kept = field.kept_by_all_arrays(&observed.context);
             if let Some(dots) = in_few_ranges(kept, observed).filter(|dots| !dots.is_empty()) {
                 self.gone.add(&Spot { path, part: Part::Type(TypeTag::Set) }, &dots);
             }
@@ -121,9 +121,12 @@ impl Object {
 }
 
 impl Body {
-    /// Returns the edits of this field that change none of its arrays; none if it has no array.
-    pub(super) fn kept_by_all_arrays(&self) -> Context {
-        let arrays = self.written().filter(|(_, entry)| entry.value.elements().is_some());
+    /// Returns the edits of this field that change none of its `seen` arrays; none if there is no
+    /// such array.
+    pub(super) fn kept_by_all_arrays(&self, seen: &Context) -> Context {
+        let arrays = self
+            .written()
+            .filter(|(dot, entry)| seen.covers(*dot) && entry.value.elements().is_some());
         let kept_by_each = arrays.map(|(_, entry)| {
             let mut kept = Context::default();
             collect_kept(self, &entry.value, &mut kept);

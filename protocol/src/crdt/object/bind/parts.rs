@@ -71,7 +71,7 @@ impl Binding<'_> {
         let mut counter = here.included_in(|dot, _| is_number && self.seen.covers(dot));
         // Likewise, an array gets no edits that those beside it have taken up.
         if here.has_element_edits() && value.elements().is_some() {
-            let kept = here.kept_by_all_arrays();
+            let kept = here.kept_by_all_arrays(self.seen);
             let seen = kept.minus(&kept.minus(self.seen));
             self.replace(Part::Type(TypeTag::Set), &seen);
         }
