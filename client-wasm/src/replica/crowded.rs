@@ -87,7 +87,8 @@ impl Replica {
     pub(super) fn freeze(&mut self, place: &Place) {
         // A row that has only this replica's own writes is not the key's state, and is not kept.
         let is_partial = self.held.is_from_node(place).is_some() && !self.held.knows(place);
-        if let Some(seen) = self.held.seen(place).filter(|_| !is_partial) {
+        let absent = self.held.knows(place).then(Seen::default);
+        if let Some(seen) = self.held.seen(place).or(absent).filter(|_| !is_partial) {
             self.outbox.freeze(place, &seen);
         }
     }

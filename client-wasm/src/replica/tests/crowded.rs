@@ -233,3 +233,22 @@ fn a_put_must_win_if_it_was_written_online_and_falls_back_if_it_would_lose() {
         assert_eq!(on_server(&server), register(&[text]));
     }
 }
+
+#[test]
+fn a_click_shows_once_also_if_the_page_has_seen_its_crowded_key_as_absent() {
+    let (mut server, mut browser) = pair();
+    server.limits.crowd_sessions_max = 1;
+    browser.settle(&mut server);
+    let (_, mut other) = pair();
+    other.write(&note(), add(10));
+    other.settle(&mut server);
+
+    browser.write(&note(), add(1));
+    refuse(&mut server, &mut browser);
+    let (request, body) = browser.flying.pop_front().unwrap();
+    let response = server.write(browser.now.wall, browser.connection.unwrap(), &body);
+    while browser.hear(&server) {}
+    assert_eq!(browser.view(&note()), Ok(View::Counter(1)));
+    browser.give(Input::Response { request, response: response.map(ClientResponse::Written) });
+    assert_eq!(browser.view(&note()), Ok(View::Counter(11)));
+}
