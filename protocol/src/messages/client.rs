@@ -64,7 +64,9 @@ pub struct ClientHello {
     pub software: String,
     /// What the client supports.
     pub features: Features,
-    /// What the client wants with `session`.
+    /// What the client wants with `session`. The hello of an earlier protocol version lacks it, and
+    /// must still be read to get `incompatible`.
+    #[serde(default)]
     pub claim: SessionClaim,
 }
 

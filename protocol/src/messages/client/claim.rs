@@ -12,9 +12,10 @@
 use serde::{Deserialize, Serialize};
 
 /// What a client wants with the session in its hello.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionClaim {
     /// The client uses the session already, or only repeats its writes. The node confirms it.
+    #[default]
     InUse,
     /// The client has loaded the session. The node confirms it if it can redeem the ticket, and
     /// otherwise grants a new one.
@@ -33,4 +34,18 @@ pub struct SessionTicket {
     pub process: u64,
     /// The number of tickets that the process had issued before.
     pub number: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::client::{ClientHello, SessionGrant};
+    use crate::codec;
+    use crate::feature::Features;
+
+    #[test]
+    fn the_hello_of_protocol_11_is_read_so_that_it_can_be_refused_by_its_version() {
+        let old = ((11, 11), None::<SessionGrant>, None::<String>, "shoal 0.3.0", Features::OWN);
+        let hello: ClientHello = codec::decode(&codec::encode(&old)).unwrap();
+        assert_eq!(hello.versions, (11, 11));
+    }
 }
