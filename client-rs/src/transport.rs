@@ -4,6 +4,7 @@
 //! connections to several nodes and knows which of them respond, `RouteTable` knows which nodes
 //! hold a key. QUIC is one implementation of `Dial`; the tests have another.
 
+mod attempt_state;
 mod clock;
 mod connection;
 mod dial;
@@ -14,6 +15,7 @@ mod tokens;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+pub(crate) use attempt_state::AttemptState;
 pub(crate) use clock::{Clock, wall};
 pub(crate) use connection::Connection;
 pub(crate) use dial::{Dial, DialError, Dialing, NetworkPath, Stream};

@@ -101,7 +101,9 @@ impl Conversation {
                 | FrameKind::Request
                 | FrameKind::Response
                 | FrameKind::Gossip
-                | FrameKind::Trace => return Err(ConversationError),
+                | FrameKind::Trace
+                | FrameKind::Progress
+                | FrameKind::Receipt => return Err(ConversationError),
             });
         }
         Ok(messages)

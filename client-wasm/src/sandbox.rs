@@ -125,7 +125,9 @@ impl Sandbox {
                 | FrameKind::Response
                 | FrameKind::Goodbye
                 | FrameKind::Gossip
-                | FrameKind::Trace => return false,
+                | FrameKind::Trace
+                | FrameKind::Progress
+                | FrameKind::Receipt => return false,
             }
         }
     }

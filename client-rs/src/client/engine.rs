@@ -40,7 +40,9 @@ use crate::error::Error;
 use crate::retry::{Attempts, End, GiveUp, Repeat, RetryBudget, Step, UsualLatency};
 use crate::session::BoundOperation;
 use crate::slots::SequenceSlots;
-use crate::transport::{Candidates, Clock, DialError, Pool, RouteTable, Target, locked};
+use crate::transport::{
+    AttemptState, Candidates, Clock, DialError, Pool, RouteTable, Target, locked,
+};
 
 /// State that all clones of a client share.
 pub(crate) struct Engine {
@@ -136,17 +138,19 @@ struct OpenAttempt {
     /// Its number within the request, from 1.
     number: u32,
     target: Arc<Target>,
-    sent_flag: SentFlag,
+    attempt_state: Arc<AttemptState>,
 }
 
 impl OpenAttempt {
     fn is_sent(&self) -> bool {
-        self.sent_flag.load(Ordering::Relaxed)
+        self.attempt_state.is_sent()
+    }
+
+    /// Returns for how much longer the attempt counts as in progress.
+    fn in_progress_for(&self) -> Option<Duration> {
+        self.attempt_state.in_progress_until()?.checked_duration_since(tokio::time::Instant::now())
     }
 }
-
-/// Set once an attempt may have reached its node.
-pub(super) type SentFlag = Arc<AtomicBool>;
 
 /// The response to one attempt of a request.
 pub(super) struct Reply<T> {
@@ -249,7 +253,7 @@ impl Engine {
         let has_regions = self.own_writes.is_enabled();
         let is_guarded = has_regions && call.is_shown && matches!(call.repeat, Repeat::Reads);
         let stale_read = &Mutex::new(None);
-        let send = |target: Arc<Target>, sent_flag: SentFlag| async move {
+        let send = |target: Arc<Target>, attempt_state: Arc<AttemptState>| async move {
             // An address does not tell the region, because DNS or a load balancer can move it.
             let connection =
                 if has_regions { Some(self.pool.connection(&target, grant).await?) } else { None };
@@ -262,11 +266,11 @@ impl Engine {
             let sent = raised.as_ref().map_or(request, |read| &read.request);
             if has_regions && raised.is_none() {
                 // Boxed, because every request would otherwise copy the size of this future.
-                Box::pin(self.repair_own_writes(&target, grant, call, &sent_flag)).await?;
+                Box::pin(self.repair_own_writes(&target, grant, call, &attempt_state)).await?;
             }
             let sent = || self.client_call(sent.clone(), call.deadline);
             let began = self.clock.instant();
-            let mut result = self.pool.call(&target, grant, sent, &sent_flag).await;
+            let mut result = self.pool.call(&target, grant, sent, &attempt_state).await;
             self.note_result(call, &target, &result, began);
             if let Some(read) = raised {
                 result = self.own_writes.conclude(&read, result);
@@ -401,7 +405,7 @@ impl Engine {
         &self,
         attempts: Attempts,
         targets: &[Arc<Target>],
-        start: impl Fn(Arc<Target>, SentFlag) -> F,
+        start: impl Fn(Arc<Target>, Arc<AttemptState>) -> F,
     ) -> Result<Reply<T>, Failure> {
         self.drive_after(None, attempts, targets, start).await
     }
@@ -412,7 +416,7 @@ impl Engine {
         first: Option<FirstAttempt<'_, T>>,
         mut attempts: Attempts,
         targets: &[Arc<Target>],
-        start: impl Fn(Arc<Target>, SentFlag) -> F,
+        start: impl Fn(Arc<Target>, Arc<AttemptState>) -> F,
     ) -> Result<Reply<T>, Failure> {
         let mut tried = Vec::new();
         let mut open = Vec::new();
@@ -421,19 +425,22 @@ impl Engine {
         let mut was_hedged = false;
         let mut failed = None;
         // Enter the attempt that has begun without this loop, as if the loop had started it.
-        if let Some(FirstAttempt { target, sent_flag, began, result }) = first {
+        if let Some(FirstAttempt { target, attempt_state, began, result }) = first {
             let step = attempts.step(began, &mut locked(&self.budget));
             debug_assert_eq!(step, Step::Start);
             started_count = 1;
             tried.extend(targets.iter().position(|other| *other == target));
-            open.push(OpenAttempt { number: 1, target, sent_flag });
+            open.push(OpenAttempt { number: 1, target, attempt_state });
             running.push((1, Box::pin(Either::Left(result))));
         }
 
         loop {
             let now = self.clock.instant();
             attempts.note_sent(open.iter().map(|attempt| u32::from(attempt.is_sent())).sum());
-            let step = attempts.step(now, &mut locked(&self.budget));
+            let progress = open.iter().filter_map(OpenAttempt::in_progress_for).max();
+            let step = progress
+                .and_then(|time| attempts.wait_for_progress(now, now + time))
+                .unwrap_or_else(|| attempts.step(now, &mut locked(&self.budget)));
 
             match step {
                 Step::Start => {
@@ -449,9 +456,9 @@ impl Engine {
                     if started_count > 1 {
                         report_attempt(started_count, &target, failed.take());
                     }
-                    let sent_flag = SentFlag::default();
-                    let attempt = start(Arc::clone(&target), Arc::clone(&sent_flag));
-                    open.push(OpenAttempt { number: started_count, target, sent_flag });
+                    let attempt_state = Arc::new(AttemptState::default());
+                    let attempt = start(Arc::clone(&target), Arc::clone(&attempt_state));
+                    open.push(OpenAttempt { number: started_count, target, attempt_state });
                     running.push((started_count, Box::pin(Either::Right(attempt))));
                 }
                 // This is the pause between two attempts.

@@ -13,14 +13,14 @@ use shoal_protocol::client::{ClientResponse, SessionGrant};
 use shoal_protocol::time::Instant;
 use tokio::time::timeout_at;
 
-use super::engine::{Call, Engine, Failure, Reply, SentFlag};
+use super::engine::{Call, Engine, Failure, Reply};
 use crate::retry::End;
-use crate::transport::{Target, locked};
+use crate::transport::{AttemptState, Target, locked};
 
 /// An attempt that has begun without the retry engine, and has not succeeded yet.
 pub(super) struct FirstAttempt<'a, T> {
     pub(super) target: Arc<Target>,
-    pub(super) sent_flag: SentFlag,
+    pub(super) attempt_state: Arc<AttemptState>,
     pub(super) began: Instant,
     pub(super) result: BoxFuture<'a, Result<T, End>>,
 }
@@ -40,10 +40,10 @@ impl Engine {
             return Box::pin(self.reply_retried(grant, &call, judge, None)).await;
         };
 
-        let sent_flag = SentFlag::default();
+        let attempt_state = Arc::new(AttemptState::default());
         let mut attempt = pin!(async {
             let sent = || self.client_call(call.request.clone(), call.deadline);
-            let result = self.pool.call(&target, grant, sent, &sent_flag).await;
+            let result = self.pool.call(&target, grant, sent, &attempt_state).await;
             self.note_result(&call, &target, &result, began);
             judge(result)
         });
@@ -62,7 +62,7 @@ impl Engine {
 
         let first = FirstAttempt {
             target: Arc::clone(&target),
-            sent_flag: Arc::clone(&sent_flag),
+            attempt_state: Arc::clone(&attempt_state),
             began,
             result,
         };

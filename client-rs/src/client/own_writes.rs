@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,7 +32,7 @@ use super::Key;
 use super::engine::{Call, Engine};
 use crate::error::Error;
 use crate::retry::End;
-use crate::transport::{Target, locked};
+use crate::transport::{AttemptState, Target, locked};
 
 #[derive(Debug, Default)]
 pub(super) struct OwnWrites {
@@ -312,7 +312,7 @@ impl Engine {
         target: &Target,
         grant: SessionGrant,
         call: &Call,
-        sent_flag: &AtomicBool,
+        attempt_state: &Arc<AttemptState>,
     ) -> Result<(), End> {
         let ClientRequest::Data(data) = &call.request else { return Ok(()) };
         let Some(scan) = data.scan() else { return Ok(()) };
@@ -326,7 +326,7 @@ impl Engine {
             let gets = missing.split_off(count_before.saturating_sub(REPAIRED_KEYS_MAX));
             let request = ClientRequest::Batch(gets.iter().cloned().map(BatchItem::Get).collect());
             let batch = || self.client_call(request.clone(), call.deadline);
-            let response = self.pool.call(target, grant, batch, sent_flag).await?;
+            let response = self.pool.call(target, grant, batch, attempt_state).await?;
             let ClientResponse::Batch(results) = response else { return Err(End::Lost) };
 
             for (get, result) in gets.into_iter().zip(results) {

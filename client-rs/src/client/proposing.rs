@@ -20,11 +20,11 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::time::Instant;
 
 use super::Key;
-use super::engine::{Engine, Failure, SentFlag};
+use super::engine::{Engine, Failure};
 use super::operate::not_a;
 use crate::error::Error;
 use crate::retry::Repeat;
-use crate::transport::Target;
+use crate::transport::{AttemptState, Target};
 
 impl Engine {
     /// Applies a change to a key of a consistent keyspace.
@@ -106,7 +106,7 @@ impl Engine {
             .hedged_after(proposer_patience(farthest))
             .urgent(is_renewal);
         let has_tried = AtomicBool::new(false);
-        let send = |target: Arc<Target>, sent_flag: SentFlag| {
+        let send = |target: Arc<Target>, attempt_state: Arc<AttemptState>| {
             // Tell the node if the client has passed over the usual proposer.
             let is_failover = has_tried.swap(true, Ordering::Relaxed)
                 || first.as_ref().is_some_and(|first| *first != target);
@@ -118,7 +118,7 @@ impl Engine {
                 };
                 self.client_call(ClientRequest::Data(DataRequest::Propose(proposal)), deadline)
             };
-            async move { self.pool.call(&target, grant, call, &sent_flag).await }
+            async move { self.pool.call(&target, grant, call, &attempt_state).await }
         };
         let began = self.clock.instant();
         let reply = self.drive(attempts, &candidates.targets, send).await;

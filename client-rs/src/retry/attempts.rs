@@ -104,7 +104,7 @@ pub struct Attempts {
     costs_budget: bool,
     /// Whether the running attempts wait for nodes that seem dead. A hedge then adds no load.
     is_avoided: bool,
-    /// Whether hedges need no budget.
+    /// Whether hedges need no budget, and wait for no attempt that is in progress.
     is_urgent: bool,
     may_have_happened: bool,
     sent: bool,
@@ -212,6 +212,14 @@ impl Attempts {
     /// Sets how many of the running attempts were sent. Only those can have been stored.
     pub fn note_sent(&mut self, count: u32) {
         self.running_sent = count;
+    }
+
+    /// Returns the step in the place of the next one, if a running attempt is in progress until
+    /// `until`. A hedge would only queue the same bytes again.
+    #[must_use]
+    pub fn wait_for_progress(&self, now: Instant, until: Instant) -> Option<Step> {
+        let until = until.min(self.deadline);
+        (now < until && !self.is_urgent).then_some(Step::Wait(until))
     }
 
     /// Returns whether an attempt that has ended may have been stored.

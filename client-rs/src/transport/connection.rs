@@ -8,6 +8,7 @@
 //! is reported as `Lost`, never as `NotSent`, because the node may have performed it.
 
 use std::collections::BTreeMap;
+use std::ops::RangeBounds;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,18 +21,19 @@ use shoal_protocol::codec;
 use shoal_protocol::distance::Distance;
 use shoal_protocol::error::{RequestError, decode_response};
 use shoal_protocol::frame::{
-    CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame,
+    CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, RECEIPT_EVERY,
+    write_frame,
 };
 use shoal_protocol::id::RequestId;
 use shoal_protocol::trace::TraceParent;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::dial::{NetworkPath, Stream};
 use super::tokens::Token;
-use super::{Clock, locked};
+use super::{AttemptState, Clock, locked};
 use crate::retry::End;
 
 /// An open connection. Dropping it closes it.
@@ -67,7 +69,7 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     out: BytesMut,
-    waiting: BTreeMap<RequestId, oneshot::Sender<Response>>,
+    waiting: BTreeMap<RequestId, (oneshot::Sender<Response>, Arc<AttemptState>)>,
     last_request: u64,
     closed: bool,
 }
@@ -94,7 +96,7 @@ impl Connection {
 
         // The first frame of the node accepts or refuses the connection.
         let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
-        let first = match next_frame(&mut stream.reader, &mut frames).await {
+        let first = match next_frame(&mut stream.reader, &mut frames, || ()).await {
             Ok(Some(frame)) => frame,
             Ok(None) => {
                 return Err(OpenError::Broken("the connection was closed by the node".into()));
@@ -111,7 +113,9 @@ impl Connection {
             | FrameKind::Request
             | FrameKind::Response
             | FrameKind::Gossip
-            | FrameKind::Trace => {
+            | FrameKind::Trace
+            | FrameKind::Progress
+            | FrameKind::Receipt => {
                 return Err(OpenError::Broken(format!(
                     "expected a welcome, got a {:?} frame",
                     first.kind
@@ -185,13 +189,13 @@ impl Connection {
         locked(&self.shared.state).waiting.len()
     }
 
-    /// Sends `call` and waits for the response. Sets `sent_flag` once the request may reach the
+    /// Sends `call` and waits for the response. Notes in `attempt_state` when the request may reach the
     /// node.
     pub(crate) async fn call(
         &self,
         call: &ClientCall,
         parent: Option<TraceParent>,
-        sent_flag: &AtomicBool,
+        attempt_state: &Arc<AttemptState>,
     ) -> Result<ClientResponse, End> {
         let mut body = BytesMut::with_capacity(USUAL_REQUEST_BYTES);
         codec::encode_to(call, &mut body);
@@ -204,8 +208,8 @@ impl Connection {
         // The length is at most 16 MiB, so the conversion works.
         let kib = u32::try_from(body.len().div_ceil(1024)).unwrap_or(u32::MAX).max(REQUEST_KIB_MIN);
         let _permit = self.shared.capacity.acquire_many(kib).await.map_err(|_| End::NotSent)?;
-        let mut pending = self.shared.enqueue(&body, parent).ok_or(End::NotSent)?;
-        sent_flag.store(true, Ordering::Relaxed);
+        let mut pending = self.shared.enqueue(&body, parent, attempt_state).ok_or(End::NotSent)?;
+        attempt_state.note_sent();
         match (&mut pending.response).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(End::Responded(error)),
@@ -225,7 +229,12 @@ impl Drop for Connection {
 
 impl Shared {
     /// Adds a request to the buffer; `None` if the connection is closed.
-    fn enqueue(&self, body: &[u8], parent: Option<TraceParent>) -> Option<PendingRequest<'_>> {
+    fn enqueue(
+        &self,
+        body: &[u8],
+        parent: Option<TraceParent>,
+        attempt_state: &Arc<AttemptState>,
+    ) -> Option<PendingRequest<'_>> {
         let (sender, response) = oneshot::channel();
         let mut state = locked(&self.state);
         if state.closed {
@@ -233,7 +242,7 @@ impl Shared {
         }
         state.last_request += 1;
         let request = RequestId(state.last_request);
-        state.waiting.insert(request, sender);
+        state.waiting.insert(request, (sender, Arc::clone(attempt_state)));
         if let Some(parent) = parent {
             let text = parent.to_string();
             write_frame(&mut state.out, FrameKind::Trace, request, |out| {
@@ -250,10 +259,18 @@ impl Shared {
     fn deliver(&self, frame: &Frame) -> Result<(), String> {
         let response: Response = decode_response(&frame.body).map_err(|error| error.to_string())?;
         // If the caller has given up, there is no receiver any more.
-        if let Some(waiting) = locked(&self.state).waiting.remove(&frame.request) {
+        if let Some((waiting, _)) = locked(&self.state).waiting.remove(&frame.request) {
             let _gone = waiting.send(response);
         }
         Ok(())
+    }
+
+    /// Notes that the open ones of these requests are in progress.
+    fn note_progress(&self, requests: impl RangeBounds<RequestId>) {
+        let now = Instant::now();
+        for (_, (_, attempt_state)) in locked(&self.state).waiting.range(requests) {
+            attempt_state.note_progress(now);
+        }
     }
 
     /// Closes the connection. All waiting callers get `Lost`.
@@ -296,7 +313,7 @@ async fn follow_time(shared: Arc<Shared>, clock: Clock) {
         while !locked(&shared.state).closed {
             sleep(ASK_TIME_EVERY).await;
             let asked_at = clock.instant();
-            let Some(mut pending) = shared.enqueue(&body, None) else { return };
+            let Some(mut pending) = shared.enqueue(&body, None, &Arc::default()) else { return };
             match timeout(ASK_TIME_EVERY, &mut pending.response).await {
                 Ok(Ok(Ok(ClientResponse::Time(wall)))) => clock.correct(wall, asked_at),
                 // The access token of this connection has ended.
@@ -331,8 +348,11 @@ async fn read_all(
     mut reader: Box<dyn AsyncRead + Send + Unpin>,
     mut frames: FrameReader,
 ) {
+    let mut last_receipt = None;
     let reason = loop {
-        let frame = match next_frame(&mut reader, &mut frames).await {
+        // Any response can be behind one that arrives slowly.
+        let on_slow_frame = || closing.0.note_progress(..);
+        let frame = match next_frame(&mut reader, &mut frames, on_slow_frame).await {
             Ok(Some(frame)) => frame,
             Ok(None) => break "closed by the node".into(),
             Err(reason) => break reason,
@@ -341,6 +361,13 @@ async fn read_all(
             FrameKind::Response => {
                 if let Err(reason) = closing.0.deliver(&frame) {
                     break reason;
+                }
+            }
+            FrameKind::Progress => closing.0.note_progress(frame.request..=frame.request),
+            // A request that takes two receipts is uploaded slowly, and all later ones wait for it.
+            FrameKind::Receipt => {
+                if last_receipt.replace(frame.request) == Some(frame.request) {
+                    closing.0.note_progress(frame.request..);
                 }
             }
             FrameKind::Goodbye => {
@@ -361,14 +388,24 @@ async fn read_all(
     tracing::debug!(%reason, "connection ended");
 }
 
-/// Reads the next frame; `None` if the stream ended between two frames.
+/// Reads the next frame; `None` if the stream ended between two frames. Calls `on_slow_frame` now
+/// and then while the frame arrives slowly.
 async fn next_frame(
     reader: &mut (dyn AsyncRead + Send + Unpin),
     frames: &mut FrameReader,
+    on_slow_frame: impl Fn(),
 ) -> Result<Option<Frame>, String> {
+    let mut incomplete_since = None;
     loop {
         if let Some(frame) = frames.next_frame().map_err(|error| error.to_string())? {
             return Ok(Some(frame));
+        }
+        if frames.begun().is_some() {
+            let now = Instant::now();
+            if now - *incomplete_since.get_or_insert(now) >= RECEIPT_EVERY {
+                incomplete_since = Some(now);
+                on_slow_frame();
+            }
         }
         // Making room copies the beginning of the next frame, so it is not done for each read.
         let buffer = frames.buffer();

@@ -26,7 +26,7 @@ use shoal_protocol::trace::TraceParent;
 
 use super::connection::OpenError;
 use super::tokens::{Token, Tokens};
-use super::{Clock, Connection, Dial, DialError, RegionOrder, locked};
+use super::{AttemptState, Clock, Connection, Dial, DialError, RegionOrder, locked};
 use crate::retry::{Breaker, End};
 
 /// A node that a request can be sent to.
@@ -194,7 +194,7 @@ impl Pool {
         Ok(connection)
     }
 
-    /// Sends a request to the node. Sets `sent_flag` once the request may reach it. If the node
+    /// Sends a request to the node. Notes in `attempt_state` when the request may reach it. If the node
     /// refuses the access token, it has done nothing; so if there can be a newer token, the request
     /// is sent again with that.
     pub(crate) async fn call(
@@ -202,11 +202,11 @@ impl Pool {
         target: &Target,
         grant: SessionGrant,
         call: impl Fn() -> ClientCall,
-        sent_flag: &AtomicBool,
+        attempt_state: &Arc<AttemptState>,
     ) -> Result<ClientResponse, End> {
         let connection = self.connection(target, grant).await?;
         let parent = self.trace_parent();
-        match connection.call(&call(), parent, sent_flag).await {
+        match connection.call(&call(), parent, attempt_state).await {
             Err(End::Responded(RequestError::Unauthenticated { .. }))
                 if self.hello_fields.tokens.are_renewed() =>
             {
@@ -214,7 +214,7 @@ impl Pool {
                     .await
                     .map_err(End::Responded)?;
                 connection.retire();
-                self.connection(target, grant).await?.call(&call(), parent, sent_flag).await
+                self.connection(target, grant).await?.call(&call(), parent, attempt_state).await
             }
             response => response,
         }
@@ -395,7 +395,7 @@ impl Pool {
             session: session.map(|(grant, _)| grant),
             access_token: token.text.clone(),
             software: self.hello_fields.software.clone(),
-            features: Features::OWN,
+            features: Features::PROGRESS,
             claim: session.map_or(SessionClaim::InUse, |(_, claim)| claim),
         };
 

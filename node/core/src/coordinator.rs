@@ -11,10 +11,10 @@
 //!    `Task`, which consists of further requests (`tasks`).
 //! 3. `call` delivers the response.
 //!
-//! Shape: the node calls `start`, `start_batch`, `on_response`, `peer_down`, `view_changed` and
-//! `tick`. After each call it sends the replica requests of `poll_request`, and performs the
-//! `Effect`s that were appended. The coordinator uses no sockets and no storage; all it knows about
-//! other nodes is in `ClusterView`.
+//! Shape: the node calls `start`, `start_batch`, `on_response`, `on_progress`, `peer_down`,
+//! `view_changed` and `tick`. After each call it sends the replica requests of `poll_request`, and
+//! performs the `Effect`s that were appended. The coordinator uses no sockets and no storage; all
+//! it knows about other nodes is in `ClusterView`.
 //!
 //! Invariants:
 //! - Every request gets exactly one response, at its deadline at the latest, because a client or a
@@ -30,6 +30,7 @@ mod call;
 mod hot;
 mod invariants;
 mod metrics;
+mod progress;
 mod relaying;
 mod tasks;
 mod timers;
@@ -142,10 +143,14 @@ pub(crate) struct RunningOp<T> {
     deadline: Instant,
     /// When the operation wants to be called before its deadline.
     wake: Option<Instant>,
+    /// When one of its replica requests was last reported as in progress.
+    progress_at: Option<Instant>,
     /// The ids of its open replica requests in ascending order, and those of some completed ones.
     request_ids: SmallVec<[RequestId; 4]>,
     /// Whether the operation is counted in `lingering_count`.
     lingers: bool,
+    /// Whether it is a write that goes on after its client's deadline.
+    is_extended: bool,
     /// The memory that the request takes of the client's share.
     reservation: Reservation,
     op: Op,
@@ -404,8 +409,10 @@ impl<T: Copy> Coordinator<T> {
             began: cluster.now.instant,
             deadline,
             wake: None,
+            progress_at: None,
             request_ids: SmallVec::new(),
             lingers: false,
+            is_extended: false,
             reservation,
             op,
         };
@@ -426,6 +433,7 @@ impl<T: Copy> Coordinator<T> {
         let mut cx = OpContext {
             cluster,
             deadline: entry.deadline_at_replicas(),
+            in_progress_until: entry.in_progress_until(cluster.now.instant),
             hedge: &self.hedge,
             next_id: &mut self.next_id,
             requests: std::mem::take(&mut self.requests),

@@ -43,6 +43,7 @@ mod effect;
 mod input;
 mod invariants;
 mod peers;
+mod progress;
 mod requester;
 #[cfg(test)]
 pub(crate) mod rig;
@@ -364,6 +365,7 @@ impl Node {
 
             // Time and scheduling.
             Input::Tick => self.tick(cx),
+            Input::InProgress { at, requests } => self.on_progress(cx, at, requests),
             Input::Resume => self.resume(cx),
 
             // Connections and gossip.

@@ -14,6 +14,7 @@
 //! - `batch`, `ledger` and `apply` compute the next state, in which each write counts exactly once.
 //! - `lease_timers` and `due_reads` start rounds that no client asks for, to end leases, expired
 //!   values and abandoned transactions.
+//! - `progress` keeps slow rounds from being repeated, here or by another proposer.
 //! - `turns` lets transactions on busy keys wait before they begin.
 //!
 //! A *tenant* is the client that work is charged to. Tenants have fair shares of the proposer's
@@ -40,6 +41,7 @@ mod lease_ages;
 mod lease_timers;
 mod ledger;
 mod poll;
+mod progress;
 mod queue;
 mod rounds;
 mod turns;
@@ -66,7 +68,8 @@ pub use self::ledger::expiry::{ClocksSinceStart, ExpiryClock};
 use shoal_storage::table::Table;
 use shoal_storage::{DueRows, RowKey};
 
-use self::queue::{KeyQueue, ProposerShares, Waiter};
+use self::progress::RoundProgress;
+use self::queue::{KeyQueue, ProposerShares, RecordRead, Waiter};
 use self::rounds::KeyCaches;
 use self::turns::{TurnDemand, TurnName, Turns};
 use crate::quorum::busy_keys::BusyKeys;
@@ -82,6 +85,7 @@ pub struct Proposer<T> {
     shares: ProposerShares,
     /// The requests to replicas that are in flight.
     votes: OpenVotes,
+    progress: RoundProgress,
     caches: KeyCaches,
     due: DueReads,
     turns: Turns<Waiter<T>>,
@@ -99,6 +103,8 @@ pub enum ProposerInput<T> {
     Proposed(ProposalRequest<T>),
     /// A replica has responded to `ProposerEffect::Request`.
     Response { request_id: RequestId, response: PeerResponse },
+    /// A `ProposerEffect::Request` is in progress on a link, or at a replica's disk.
+    InProgress(RequestId),
     /// A node will respond to no open request.
     PeerDown(NodeId),
     /// The time of `Proposer::next_deadline` has come.
@@ -127,6 +133,10 @@ pub enum ProposerEffect<T> {
     Respond {
         to: T,
         response: PeerResponse,
+    },
+    /// Tell a coordinator that its request is in progress, or waits for its turn.
+    InProgress {
+        to: T,
     },
     /// Note for handoff that a replica lacks an accepted state.
     PendingHandoff(PendingHandoff),
@@ -182,7 +192,7 @@ struct ProposerContext<'a, T> {
     out: &'a mut Vec<ProposerEffect<T>>,
 }
 
-impl<T> Proposer<T> {
+impl<T: Clone> Proposer<T> {
     /// Creates a proposer that numbers its requests from `first_id`, which no earlier process of
     /// this node has used.
     #[must_use]
@@ -192,6 +202,7 @@ impl<T> Proposer<T> {
             timers: BTreeSet::new(),
             shares: ProposerShares::default(),
             votes: OpenVotes::new(first_id),
+            progress: RoundProgress::default(),
             caches: KeyCaches::new(),
             due: DueReads::default(),
             turns: Turns::new(),
@@ -222,6 +233,7 @@ impl<T> Proposer<T> {
             ProposerInput::Response { request_id, response } => {
                 self.on_response(&mut cx, request_id, response)
             }
+            ProposerInput::InProgress(request_id) => self.on_progress(&mut cx, request_id),
             ProposerInput::PeerDown(node) => {
                 // To a round, a lost replica is the same as one that refuses.
                 for request_id in self.votes.in_flight_to(node) {
@@ -278,9 +290,9 @@ impl<T> Proposer<T> {
         let deadline = now + left.saturating_sub((left / 10).min(RESPONSE_TRANSIT));
 
         // The read of a transaction's record arrives in the form of a write, but changes nothing.
-        let reads_record = matches!(proposal.step(), Some(TransactionStep::ReadRecord));
-        let Proposal { place, mut write, .. } = proposal;
-        let record = write.take_if(|_| reads_record).map(|read| read.idempotency_key);
+        let record = RecordRead::of(&proposal);
+        let Proposal { place, write, .. } = proposal;
+        let write = write.filter(|_| record.is_none());
         let may_only_remove = may_only_remove && write.is_some();
         let waiter = Waiter {
             from: Some(from),
@@ -295,7 +307,12 @@ impl<T> Proposer<T> {
             blocked_until: None,
         };
         match waiter.turn_step() {
-            None => self.push(place, partition, waiter),
+            None => {
+                if self.progress.is_held_up(now) {
+                    cx.out.extend(waiter.progress_report());
+                }
+                self.push(place, partition, waiter)
+            }
             Some(step) => self.on_turn_step(cx, &place, step, waiter),
         }
     }
@@ -315,20 +332,26 @@ impl<T> Proposer<T> {
             TurnStep::Take { keys, is_reader } => {
                 let deadline = waiter.deadline.min(now + TURN_POLL);
                 let demand = TurnDemand { name, keys, is_reader };
+                let report = waiter.progress_report();
                 if let Err(waiter) = self.turns.take(demand, waiter, deadline) {
                     return self.give_up(cx, waiter, RequestError::overloaded(Resource::Requests));
+                }
+                self.advance_turns(cx);
+                // The coordinator must not take this wait for a sign of overload.
+                if !self.turns.is_granted(name) {
+                    cx.out.extend(report);
                 }
             }
             TurnStep::End => {
                 self.turns.end(now, name);
                 self.respond(cx, waiter, turn_response(false));
+                self.advance_turns(cx);
             }
             TurnStep::Announce => {
                 self.busy.insert(now, place.row_hash());
-                return self.respond(cx, waiter, turn_response(false));
+                self.respond(cx, waiter, turn_response(false));
             }
         }
-        self.advance_turns(cx);
     }
 
     fn advance_turns(&mut self, cx: &mut ProposerContext<'_, T>) {

@@ -177,6 +177,7 @@ impl Repair {
             RepairInput::Response { request_id, response } => {
                 self.on_response(request_id, response, out)
             }
+            RepairInput::InProgress(request_id) => self.calls.postpone(request_id, now + CALL_MAX),
             RepairInput::Ingested { request_id } => {
                 self.on_response(request_id, PeerResponse::Same, out)
             }

@@ -118,6 +118,10 @@ pub enum ReplicaEffect<T> {
         lsn: Lsn,
         vote: Vote,
     },
+    /// Tell the sender of a request that its vote only waits for the disk.
+    InProgress {
+        to: T,
+    },
     /// Respond with keys from a change feed. The node adds its store generation of the partition.
     ChangedKeys {
         to: T,
@@ -356,6 +360,7 @@ impl<T: Clone> Replica<T> {
     pub fn next_deadline(&self) -> Option<Instant> {
         let queues = [
             self.delayed_acks.first_key_value().map(|((at, _), _)| *at),
+            self.unsynced.next_deadline(),
             self.watches.next_deadline(),
             self.parked.next_deadline(),
             self.writes.next_deadline(),
@@ -376,6 +381,7 @@ impl<T: Clone> Replica<T> {
             let ((_, lsn), ack) = due.remove_entry();
             self.respond_when_synced(lsn, ack, out);
         }
+        self.unsynced.report_slow_votes(now.instant, out);
         self.end_watches(now.instant, out);
         self.wake_writes(now, out);
         self.wake_scheduled(now);

@@ -14,8 +14,10 @@ use serde::{Deserialize, Serialize};
 pub struct Features(pub u64);
 
 impl Features {
-    /// The features of this version: none yet.
+    /// The features that all nodes and clients of this version have: none yet.
     pub const OWN: Self = Self(0);
+    /// A client reads the frames `Progress` and `Receipt`.
+    pub const PROGRESS: Self = Self(1);
 
     /// Returns whether this set has all of `wanted`.
     #[must_use]

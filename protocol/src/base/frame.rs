@@ -6,6 +6,8 @@
 //! Source: docs/design/wire.md#frames.
 //! Limits: the reader refuses a frame that is too large after reading only its header.
 
+use std::time::Duration;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::id::RequestId;
@@ -29,6 +31,12 @@ pub enum FrameKind {
     /// Text of a `TraceParent`, sent before the request with the same id, and only if traces are
     /// recorded.
     Trace = 7,
+    /// The request with this id is in progress: its response is late only because a link or a disk
+    /// is still working on its bytes. There is no body.
+    Progress = 8,
+    /// The sender has begun to read the frame with this id, and has read all before it on that
+    /// stream. There is no body.
+    Receipt = 9,
 }
 
 impl FrameKind {
@@ -41,6 +49,8 @@ impl FrameKind {
             5 => Some(Self::Goodbye),
             6 => Some(Self::Gossip),
             7 => Some(Self::Trace),
+            8 => Some(Self::Progress),
+            9 => Some(Self::Receipt),
             _ => None,
         }
     }
@@ -110,6 +120,13 @@ impl FrameReader {
         self.buffered.first_chunk().map(|header| u32::from_be_bytes(*header))
     }
 
+    /// Returns the kind and the id of the next frame, if enough of it has arrived.
+    #[must_use]
+    pub fn begun(&self) -> Option<(FrameKind, RequestId)> {
+        let mut header = self.buffered.get(4..4 + HEADER_BYTES as usize)?;
+        Some((FrameKind::from_number(header.get_u8())?, RequestId(header.get_u64())))
+    }
+
     /// Returns the next complete frame, if there is one.
     ///
     /// # Errors
@@ -174,6 +191,15 @@ pub fn write_frame(
 const HEADER_BYTES: u32 = 9;
 /// The memory of a frame of up to this size is used again for the next ones.
 const KEPT_BYTES_MAX: usize = 16 << 10;
+
+/// The least time between two receipts for one stream.
+pub const RECEIPT_EVERY: Duration = Duration::from_millis(25);
+/// How often it is repeated that a request is in progress. The first report must come before the
+/// shortest timer that would send a value again (docs/design/wire.md#narrow-links).
+pub const PROGRESS_EVERY: Duration = Duration::from_millis(100);
+/// How long a report of progress holds those timers off. Guess: the next report can be lost on a
+/// full link, and be sent again. With more, a node that hangs during a transfer is left later.
+pub const PROGRESS_LASTS: Duration = Duration::from_millis(500);
 
 /// Code for closing a connection normally. The goodbye frame has the reason.
 pub const CLOSE_DONE: u32 = 0;

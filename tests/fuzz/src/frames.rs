@@ -53,6 +53,7 @@ pub fn check(input: &[u8]) -> bool {
         FrameKind::Trace => String::from_utf8_lossy(&body).parse::<TraceParent>().is_ok(),
         // The target `packets` reads these.
         FrameKind::Gossip => false,
+        FrameKind::Progress | FrameKind::Receipt => body.is_empty(),
     }
 }
 

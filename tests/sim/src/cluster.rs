@@ -37,6 +37,7 @@ mod history;
 mod lasting;
 mod mix;
 pub mod mutant;
+mod narrow;
 mod numbered;
 mod oracle;
 pub mod overload;

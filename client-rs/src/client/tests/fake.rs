@@ -18,7 +18,9 @@ use shoal_protocol::codec;
 use shoal_protocol::conditional::{Done, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
-use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, write_frame};
+use shoal_protocol::frame::{
+    CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, PROGRESS_EVERY, write_frame,
+};
 use shoal_protocol::id::{
     Actor, ClusterId, KeyspaceId, NodeId, PARTITIONS_COUNT, ReplicationClass, RequestId, ViewId,
 };
@@ -28,7 +30,7 @@ use shoal_protocol::time::{Day, WallTime};
 use shoal_protocol::transaction::ActionResult;
 use shoal_protocol::watch::{Changes, Watch};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use tokio::time::{Instant, advance};
+use tokio::time::{Instant, advance, sleep};
 
 use crate::transport::{Dial, DialError, Dialing, Stream, locked};
 
@@ -43,6 +45,8 @@ pub(crate) enum Act {
     DropBefore,
     /// Applies the request and never responds.
     ApplyThenSilence,
+    /// Reports for this long that the request is in progress, and then acts as given.
+    ProgressThen(Duration, Box<Act>),
     /// Does not apply the request and responds with this error.
     Say(RequestError),
     /// Responds to the first item of a batch with this error, and applies the others.
@@ -243,11 +247,16 @@ impl FakeCluster {
             let call: ClientCall = codec::decode(&frame.body).unwrap();
             assert!(call.deadline_ms > 0);
 
-            let act = match self.recognize(&hello) {
+            let mut act = match self.recognize(&hello) {
                 Ok(()) => self.next_act(&name, &call.request),
                 Err(error) => Act::Say(error),
             };
+            while let Act::ProgressThen(time, then) = act {
+                report_progress(&mut stream, frame.request, time).await?;
+                act = *then;
+            }
             let response = match act {
+                Act::ProgressThen(..) => unreachable!("the loop has taken it"),
                 Act::Respond if call.request == ClientRequest::Cluster(ClusterRequest::Time) => {
                     Ok(ClientResponse::Time(self.time(&name)))
                 }
@@ -527,6 +536,21 @@ impl Dial for FakeCluster {
             Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), path })
         })
     }
+}
+
+async fn report_progress(
+    stream: &mut DuplexStream,
+    request: RequestId,
+    time: Duration,
+) -> Option<()> {
+    let mut report = BytesMut::new();
+    write_frame(&mut report, FrameKind::Progress, request, |_| ());
+    let until = Instant::now() + time;
+    while Instant::now() < until {
+        stream.write_all(&report).await.ok()?;
+        sleep(PROGRESS_EVERY).await;
+    }
+    Some(())
 }
 
 async fn next(stream: &mut DuplexStream, frames: &mut FrameReader) -> Option<Frame> {

@@ -36,6 +36,22 @@ async fn a_node_that_hangs_costs_a_few_latencies_and_is_then_left_alone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_request_is_hedged_only_when_the_reports_of_its_progress_have_ended() {
+    let cases = [(Act::Respond, ["a"].as_slice()), (Act::ApplyThenSilence, &["a", "b"])];
+    for (then, expected) in cases {
+        let cluster = FakeCluster::start(3);
+        let counter = warm_counter(&cluster).await;
+        cluster.script("a", &[Act::ProgressThen(Duration::from_secs(2), Box::new(then))]);
+
+        let before = cluster.log().len();
+        let start = Instant::now();
+        counter.add(1).await.unwrap();
+        assert_eq!(nodes_after(&cluster, before), expected);
+        assert!((2_000..3_000).contains(&start.elapsed().as_millis()), "{:?}", start.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn more_requests_than_the_budget_has_hedges_leave_a_node_that_hangs() {
     let cluster = FakeCluster::start(3);
     let counter = warm_counter(&cluster).await;

@@ -18,12 +18,12 @@ use shoal_protocol::transaction::{
 
 use super::action::misuse;
 use super::{Action, Current, Versioned};
-use crate::client::engine::{Engine, SentFlag};
+use crate::client::engine::Engine;
 use crate::client::operate::not_a;
 use crate::client::{Client, Key, spans};
 use crate::error::{Error, RefusedAction};
 use crate::retry::{End, Repeat};
-use crate::transport::{Target, locked};
+use crate::transport::{AttemptState, Target, locked};
 
 impl Client {
     /// Performs all actions at one moment, or none, and returns their results in the same order.
@@ -227,9 +227,9 @@ impl Engine {
             self.attempts(Repeat::CountsOnce, deadline, &candidates)
                 .unhedged_for(2 * intent_patience(farthest))
         };
-        let send = |target: Arc<Target>, sent_flag: SentFlag| async move {
+        let send = |target: Arc<Target>, attempt_state: Arc<AttemptState>| async move {
             let call = || self.client_call(request.clone(), deadline);
-            match self.pool.call(&target, grant, call, &sent_flag).await {
+            match self.pool.call(&target, grant, call, &attempt_state).await {
                 // A conflict is recorded, so it is the outcome of all attempts.
                 Err(End::Responded(error @ RequestError::Conflict)) => {
                     Ok(Err(Error::Request(error)))

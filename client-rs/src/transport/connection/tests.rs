@@ -1,6 +1,7 @@
 //! Tests of one connection; the test plays the node.
 
 use std::pin::Pin;
+use std::sync::LazyLock;
 use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
 
@@ -22,7 +23,7 @@ struct Node {
 
 impl Node {
     async fn next(&mut self) -> Frame {
-        next_frame(&mut self.stream, &mut self.frames).await.unwrap().unwrap()
+        next_frame(&mut self.stream, &mut self.frames, || ()).await.unwrap().unwrap()
     }
 
     async fn send<T: serde::Serialize>(&mut self, kind: FrameKind, request: u64, message: &T) {
@@ -78,7 +79,7 @@ fn hello() -> ClientHello {
     }
 }
 
-static LEFT: AtomicBool = AtomicBool::new(false);
+static LEFT: LazyLock<Arc<AttemptState>> = LazyLock::new(Arc::default);
 static CALL: ClientCall = ClientCall::new(1_000, ClientRequest::Cluster(ClusterRequest::Status));
 
 async fn connected() -> (Connection, Node, Arc<AtomicUsize>) {
@@ -224,4 +225,43 @@ async fn a_refused_hello_returns_the_error_and_an_invalid_one_fails() {
         path: Box::new(Duration::ZERO),
     };
     assert!(matches!(Connection::open(stream, &hello()).await, Err(OpenError::Broken(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_are_in_progress_from_the_one_on_that_takes_two_receipts() {
+    let (connection, mut node, _) = connected().await;
+    let states: [Arc<AttemptState>; 3] = Default::default();
+    let in_progress = || states.each_ref().map(|state| state.in_progress_until().is_some());
+    let calls = join_all(states.iter().map(|state| connection.call(&CALL, None, state)));
+    let node_part = async {
+        for _ in 0..3 {
+            node.next().await;
+        }
+        for (named, expected) in [(1, [false; 3]), (2, [false; 3]), (2, [false, true, true])] {
+            node.send(FrameKind::Receipt, named, &()).await;
+            sleep(RECEIPT_EVERY).await;
+            assert_eq!(in_progress(), expected);
+        }
+        drop(node);
+    };
+    tokio::join!(calls, node_part);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_is_in_progress_while_a_response_arrives_slowly() {
+    let (connection, mut node, _) = connected().await;
+    let state = Arc::new(AttemptState::default());
+    let node_part = async {
+        let request = node.next().await.request;
+        let mut frame = BytesMut::new();
+        write_frame(&mut frame, FrameKind::Response, request, |body| body.resize(1_000, 0));
+        for (part, is_in_progress) in frame.chunks(100).zip([false, true]) {
+            node.stream.write_all(part).await.unwrap();
+            sleep(2 * RECEIPT_EVERY).await;
+            assert_eq!(state.in_progress_until().is_some(), is_in_progress);
+        }
+        drop(node);
+    };
+    let (response, ()) = tokio::join!(connection.call(&CALL, None, &state), node_part);
+    assert_eq!(response, Err(End::Lost));
 }

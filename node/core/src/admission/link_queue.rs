@@ -32,6 +32,10 @@ impl<T> LinkQueue<T> {
         self.messages.push_sized(tenant.into(), (message, bytes), bytes);
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.messages.iter().map(|(_, (message, _))| message)
+    }
+
     /// Removes the next message, and charges its tenant.
     pub fn pop(&mut self) -> Option<T> {
         let (tenant, (message, bytes)) = self.messages.pop()?;

@@ -178,6 +178,7 @@ impl ClusterMetadata {
                 self.peers.up(node, role, incarnation)
             }
             MetadataInput::PeerDown(node) => self.peers.down(node),
+            MetadataInput::InProgress(node) => self.peers.postpone(node, now.instant),
             MetadataInput::Differs(node) => self.peers.differs(node),
             MetadataInput::SeedFound { seed, node } => self.formation.seed_found(seed, node),
             MetadataInput::Request { from, request, body } => {

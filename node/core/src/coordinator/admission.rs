@@ -18,8 +18,9 @@ pub(crate) mod waiting;
 
 use shoal_protocol::access::Permission;
 use shoal_protocol::client::{BatchItem, DataRequest, check_batch};
+use shoal_protocol::conditional::Stamp;
 use shoal_protocol::error::{RequestError, Resource};
-use shoal_protocol::time::Instant;
+use shoal_protocol::time::{Instant, WallTime};
 use shoal_protocol::transaction::{Transaction, TurnRequest};
 
 use self::queued::PendingCall;
@@ -88,13 +89,26 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         let (client, transaction) = call.split();
-        let Some(reply) =
-            self.reply_slot(cluster.now.instant, RequestClass::Transaction, from, &client)
-        else {
-            return out.push(shed(from, &client.account));
+        let now = cluster.now.instant;
+        let admitted = self.reply_slot(now, RequestClass::Transaction, from, &client);
+
+        // The work of a repetition may be done already. Refusing it would leave its client in
+        // doubt, so it gets a read of its outcome, which costs far less than a commit.
+        let only_reads_outcome = admitted.is_none() && may_be_repetition(cluster, &transaction);
+        let reply = if only_reads_outcome {
+            self.reply_slot(now, RequestClass::Outcome, from, &client)
+        } else {
+            admitted
         };
+        let Some(reply) = reply else { return out.push(shed(from, &client.account)) };
+
         self.quantum.spend(client.account.tenant(), transaction.written_bytes());
-        match TransactionTask::new(cluster, &client, transaction) {
+        let task = if only_reads_outcome {
+            TransactionTask::for_outcome(cluster, &client, transaction)
+        } else {
+            TransactionTask::new(cluster, &client, transaction)
+        };
+        match task {
             Ok(task) => self.start_task(cluster, reply, client.with(Task::Transaction(task)), out),
             Err(error) => self.deliver(cluster, reply, Err(error), out),
         }
@@ -307,6 +321,15 @@ impl<T: Copy> Coordinator<T> {
     }
 }
 
+/// Returns whether a transaction may have been sent before. Its idempotency key is about as old as
+/// its first attempt, and a wrong guess costs only a read or a refusal.
+fn may_be_repetition(cluster: ClusterView<'_>, transaction: &Transaction) -> bool {
+    let first_sent_before = WallTime(cluster.now.wall.0.saturating_sub(REPETITION_AGE_MS_MIN));
+    !transaction.is_sent_once
+        && !transaction.is_read_only()
+        && transaction.idempotency_key.stamp < Stamp::of(first_sent_before)
+}
+
 /// Returns the response to a request that is shed.
 fn shed<T>(to: T, account: &Account) -> Effect<T> {
     Effect::Respond {
@@ -327,3 +350,6 @@ fn start_bytes(request: &DataRequest) -> usize {
         if matches!(request, DataRequest::Write(_) | DataRequest::Load(_)) { 1 } else { 16 };
     QUANTUM_BYTES / 40 + request.written_bytes() / divisor + request.context_bytes()
 }
+
+/// A younger transaction is taken for a first attempt. Guess: longer than the way to a node takes.
+const REPETITION_AGE_MS_MIN: u64 = 100;

@@ -10,9 +10,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use shoal_protocol::address::Place;
+use shoal_protocol::client::DataRequest;
 use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Instant;
-use shoal_protocol::transaction::{IntentName, TransactionRecord};
+use shoal_protocol::transaction::{IntentName, TransactionRecord, TransactionStep};
 
 use super::{Call, ClusterView, Coordinator, Effect, OpId, Origin, ReplySlot, RunningOp};
 use crate::admission::Account;
@@ -30,6 +31,8 @@ pub(super) struct RunningTask<T> {
     pub(super) watch: Option<OpId>,
     /// Its entry in `task_timers`.
     pub(super) wake: Option<Instant>,
+    /// When its client may be told again that it is in progress.
+    pub(super) next_report_at: Instant,
     client: Call<()>,
     steps: VecDeque<TaskStep>,
     /// Whether `run_task` is on the stack. A request can fail while it is started, and must not
@@ -48,11 +51,17 @@ impl<T: Copy> Coordinator<T> {
         self.next_id += 1;
         let id = OpId(self.next_id);
         let (client, task) = call.split();
-        let steps = VecDeque::new();
-        self.tasks.insert(
-            id,
-            RunningTask { reply, task, watch: None, wake: None, client, steps, is_running: false },
-        );
+        let running = RunningTask {
+            reply,
+            task,
+            watch: None,
+            wake: None,
+            next_report_at: cluster.now.instant,
+            client,
+            steps: VecDeque::new(),
+            is_running: false,
+        };
+        self.tasks.insert(id, running);
         self.step_task(cluster, id, out, Task::start);
     }
 
@@ -105,7 +114,15 @@ impl<T: Copy> Coordinator<T> {
                 move |index| ReplySlot { origin: Origin::Task { id, index }, caller, reservation };
 
             match step {
-                TaskStep::Request(index, call) => self.admit(cluster, reply(index), *call, out),
+                TaskStep::Request(index, call) => {
+                    // Any other request than that for a turn ends the wait for one.
+                    if let Origin::Outside(Some(permit)) = &mut running.reply.origin
+                        && !is_about_turn(&call.request)
+                    {
+                        self.shedding.resume(cluster.now.instant, permit);
+                    }
+                    self.admit(cluster, reply(index), *call, out)
+                }
                 TaskStep::Fail(index, error) => {
                     self.deliver(cluster, reply(index), Err(error), out)
                 }
@@ -282,6 +299,11 @@ impl<T: Copy> Coordinator<T> {
         let reply = ReplySlot::outside(self.no_caller, &payer);
         self.start_task(cluster, reply, Call::of_node(payer, cluster.now.instant).with(task), out);
     }
+}
+
+fn is_about_turn(request: &DataRequest) -> bool {
+    let DataRequest::Step(proposal) = request else { return false };
+    matches!(proposal.step(), Some(TransactionStep::Turn(_)))
 }
 
 /// Most timers of the gate in one loop iteration; further ones wait for the next. Guess: less than

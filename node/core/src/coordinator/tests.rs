@@ -185,6 +185,8 @@ impl Scene {
                 Effect::PendingHandoff(PendingHandoff { target, by, lsn: None, .. }) => {
                     format!("{} runs anti-entropy with {}\n", by.0, target.0)
                 }
+                Effect::InProgress { to } => format!("in progress {to}\n"),
+                Effect::RelayInProgress { .. } => "in progress\n".to_owned(),
                 Effect::Relayed { response, .. } => format!("response {}\n", said(&response)),
                 Effect::ExchangeMetadata { with } => format!("exchange metadata with {}\n", with.0),
             });

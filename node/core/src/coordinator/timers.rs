@@ -40,18 +40,21 @@ impl<T: Copy> Coordinator<T> {
             self.timers.remove(&(at, id));
             let Some(entry) = self.ops.get_mut(&id) else { continue };
 
-            let acks_until = entry.began + ACKS_WITHIN;
+            let acks_until = entry.progress_at.unwrap_or(entry.began) + ACKS_WITHIN;
             if entry.deadline <= cluster.now.instant
                 && acks_until > cluster.now.instant
                 && matches!(entry.op, Op::Write(_))
             {
                 // The client gets its response now. The write goes on, because each missing ack is
-                // noted for handoff.
+                // noted for handoff, which would send a copy that is still on its way again.
+                let is_first_extension = !std::mem::replace(&mut entry.is_extended, true);
                 entry.deadline = acks_until;
                 self.timers.insert((acks_until, id));
                 self.step(cluster, id, out, Op::out_of_time);
                 // The write may now linger beyond `LINGERING_MAX`, so its client pays for it.
-                if let Some(RunningOp { reservation, .. }) = self.ops.get_mut(&id) {
+                if let Some(RunningOp { reservation, .. }) = self.ops.get_mut(&id)
+                    && is_first_extension
+                {
                     reservation.set(reservation.bytes() + OP_BYTES);
                 }
             } else if entry.deadline <= cluster.now.instant {

@@ -155,6 +155,14 @@ impl Node {
             coordinator::Effect::Relayed { number, response } => {
                 self.on_relayed(cx, number, response)
             }
+            coordinator::Effect::InProgress { to: ClientTag { connection, request } } => {
+                cx.out.push(Effect::ProgressToClient { connection, request })
+            }
+            coordinator::Effect::RelayInProgress { number } => {
+                if let Some(sender) = self.relay_senders.get(&number) {
+                    self.report_progress(cx, *sender);
+                }
+            }
             // A replica has not acknowledged a write, so another one must deliver it later.
             coordinator::Effect::PendingHandoff(handoff) => self.on_pending_handoff(cx, handoff),
             // A replica has another view of the cluster. One of the two nodes has news for the

@@ -40,6 +40,10 @@ pub enum Effect {
         request: RequestId,
         response: PeerResponse,
     },
+    /// Tell a client that its request is in progress, if it can be told.
+    ProgressToClient { connection: ConnectionId, request: RequestId },
+    /// Tell another node that its request is in progress.
+    ProgressToPeer { link: LinkId, request: RequestId },
     /// Drop another node's request, because it will get no response.
     DropPeerCall { link: LinkId, request: RequestId },
     /// Send gossip to a node, if it can be reached.

@@ -116,6 +116,13 @@ pub enum Input {
         request: RequestId,
         response: PeerResponse,
     },
+    /// Requests to another node are in progress; see `node::progress`.
+    InProgress {
+        /// The node that was asked.
+        at: NodeId,
+        /// This node's ids for the requests.
+        requests: Vec<RequestId>,
+    },
     /// A storage effect is completed, or storage has failed.
     Stored(StoreDone),
 }

@@ -116,6 +116,8 @@ impl Rig {
                 }
                 Effect::RespondToPeer { response, .. } => self.peer_responses.push(response),
                 Effect::DropPeerCall { .. }
+                | Effect::ProgressToClient { .. }
+                | Effect::ProgressToPeer { .. }
                 | Effect::Call { .. }
                 | Effect::Gossip { .. }
                 | Effect::Learn { .. }

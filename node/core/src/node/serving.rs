@@ -156,6 +156,7 @@ impl Node {
                 let store = self.own_store_generation(partition);
                 self.respond_to(cx, to, PeerResponse::ChangedKeys { store, found });
             }
+            ReplicaEffect::InProgress { to } => self.report_progress(cx, to),
             // The replica has given a request up. The host must free what it keeps for a request
             // of another node. The modules of this node notice by their own deadlines.
             ReplicaEffect::Dropped { to } => {

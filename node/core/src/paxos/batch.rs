@@ -21,7 +21,7 @@ use shoal_protocol::transaction::{StepResult, Transaction, TransactionStep, inte
 use super::ledger::expiry::has_lapsed;
 use super::ledger::{Draft, Unapplied, record_in};
 use super::queue::{KeyQueue, Waiter};
-use super::{Proposer, ProposerContext, ProposerEffect};
+use super::{Proposer, ProposerContext, ProposerEffect, refused};
 use crate::rules::Rule;
 
 /// The position of a request in its batch. Requests of equal rank keep the order of their arrival.
@@ -35,7 +35,7 @@ pub(super) enum BatchRank {
     Prepare { arrived: Stamp, slot: u64 },
 }
 
-impl<T> Proposer<T> {
+impl<T: Clone> Proposer<T> {
     /// Gives each write of the batch its outcome, or ends it with an error.
     pub(super) fn apply_batch(
         &mut self,
@@ -143,7 +143,7 @@ impl<T> Proposer<T> {
         for mut waiter in std::mem::take(&mut queue.batch) {
             let response = match (waiter.outcome.take(), waiter.record) {
                 (Some(outcome), _) => outcome,
-                (None, Some(key)) => stepped(record_in(&state.ledger, key)),
+                (None, Some(read)) => record_in(&state.ledger, read).map_or_else(refused, stepped),
                 (None, None) => shown.get_or_insert_with(|| current(state, queue.reached)).clone(),
             };
             self.respond(cx, waiter, response);
@@ -169,7 +169,7 @@ impl<T> Waiter<T> {
 
     pub(super) fn rank(&self) -> BatchRank {
         use TransactionStep::{
-            Abort, Begin, Commit, Finish, Prepare, ReadRecord, Refuse, Resolve, Turn,
+            Abort, Begin, Commit, Finish, Prepare, ReadOutcome, ReadRecord, Refuse, Resolve, Turn,
         };
         let (Some(step), Some(write)) = (self.step(), &self.write) else { return BatchRank::Plain };
         match step {
@@ -178,7 +178,7 @@ impl<T> Waiter<T> {
             }
             // The steps that decide an attempt resolve the anchor's intent.
             Resolve { .. } | Commit { .. } | Abort(_) | Refuse { .. } => BatchRank::Resolve,
-            Finish(_) | ReadRecord | Turn(_) => BatchRank::Plain,
+            Finish(_) | ReadRecord | ReadOutcome { .. } | Turn(_) => BatchRank::Plain,
         }
     }
 

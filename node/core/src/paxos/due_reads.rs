@@ -23,7 +23,7 @@ pub(super) struct DueReads {
     bytes: usize,
 }
 
-impl<T> Proposer<T> {
+impl<T: Clone> Proposer<T> {
     /// Queues the rows that a sweep has found. Transactions go first, because they block their
     /// keys.
     pub(super) fn found(&mut self, cluster: ClusterView<'_>, rows: DueRows) {

@@ -4,7 +4,7 @@
 //! slower than the majority is left out, and gets the states by handoff. A client with few open
 //! requests can exceed the limit by a reserve.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
@@ -17,8 +17,8 @@ use crate::quorum::PendingHandoff;
 
 #[derive(Debug)]
 pub(super) struct OpenVotes {
-    /// In the order of their ids, which is also that of their deadlines.
     open: BTreeMap<RequestId, OpenVote>,
+    deadlines: BTreeSet<(Instant, RequestId)>,
     /// The weight of the open requests to each node.
     loads: BTreeMap<NodeId, Shares>,
     last_id: u64,
@@ -44,7 +44,12 @@ pub(super) struct OpenVote {
 
 impl OpenVotes {
     pub(super) const fn new(first_id: u64) -> Self {
-        Self { open: BTreeMap::new(), loads: BTreeMap::new(), last_id: first_id }
+        Self {
+            open: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
+            loads: BTreeMap::new(),
+            last_id: first_id,
+        }
     }
 
     /// Notes a client's request of `bytes` to a node, and returns its id and deadline; `None` if
@@ -70,11 +75,22 @@ impl OpenVotes {
             RequestId(self.last_id),
             OpenVote { to, place: place.clone(), handoff: None, tenant, weight, deadline },
         );
+        self.deadlines.insert((deadline, RequestId(self.last_id)));
         Some((RequestId(self.last_id), deadline))
+    }
+
+    /// Begins the timeout of a request again, and returns the request.
+    pub(super) fn postpone(&mut self, now: Instant, request_id: RequestId) -> Option<&OpenVote> {
+        let sent = self.open.get_mut(&request_id)?;
+        self.deadlines.remove(&(sent.deadline, request_id));
+        sent.deadline = now + RESPONSE_TIMEOUT;
+        self.deadlines.insert((sent.deadline, request_id));
+        Some(sent)
     }
 
     pub(super) fn end(&mut self, request_id: RequestId) -> Option<OpenVote> {
         let sent = self.open.remove(&request_id)?;
+        self.deadlines.remove(&(sent.deadline, request_id));
         self.loads.entry(sent.to).and_modify(|load| load.remove(sent.tenant, sent.weight));
         Some(sent)
     }
@@ -103,14 +119,11 @@ impl OpenVotes {
 
     /// Returns a request that is at its deadline.
     pub(super) fn overdue(&self, now: Instant) -> Option<RequestId> {
-        self.open
-            .first_key_value()
-            .filter(|(_, sent)| sent.deadline <= now)
-            .map(|(request_id, _)| *request_id)
+        self.deadlines.first().filter(|(at, _)| *at <= now).map(|(_, request_id)| *request_id)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.open.first_key_value().map(|(_, sent)| sent.deadline)
+        self.deadlines.first().map(|(at, _)| *at)
     }
 
     pub(super) fn is_in_flight(&self, id: RequestId, to: NodeId) -> bool {
@@ -126,7 +139,8 @@ impl OpenVotes {
             "the loads of voters add up",
             self.loads.iter().filter(|(_, load)| load.total() > 0).eq(&loads),
         )?;
-        ensure("votes expire in order", self.open.values().is_sorted_by_key(|vote| vote.deadline))
+        let deadlines = self.open.iter().map(|(request_id, vote)| (vote.deadline, *request_id));
+        ensure("each vote has a timer", self.deadlines == deadlines.collect())
     }
 }
 
@@ -169,7 +183,7 @@ mod tests {
         assert_eq!(
             broken(|proposer| proposer.votes.open.values_mut().next_back().unwrap().deadline =
                 Instant(0)),
-            "votes expire in order"
+            "each vote has a timer"
         );
     }
 }

@@ -5,7 +5,7 @@ use shoal_storage::invariants::{Violation, ensure};
 
 use super::Proposer;
 
-impl<T> Proposer<T> {
+impl<T: Clone> Proposer<T> {
     /// Checks the state between two inputs. This visits every request, so only tests and the
     /// simulator call it.
     ///

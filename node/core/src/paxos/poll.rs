@@ -166,6 +166,18 @@ impl Poll {
         possible < needed || self.waiting.is_empty() && self.untried.is_empty()
     }
 
+    /// Returns whether the phase will be won if the awaited replicas that `is_working` names vote.
+    pub(super) fn can_be_won_with(
+        &self,
+        cluster: ClusterView<'_>,
+        is_working: impl Fn(&NodeId) -> bool,
+    ) -> bool {
+        let will_vote = |node: &NodeId| self.waiting.contains_key(node) && is_working(node);
+        let (count, needed) =
+            self.tally.reach(|node| will_vote(node) || self.counts(cluster, *node));
+        count >= needed
+    }
+
     /// Returns how many replicas have granted what was asked, and how many must.
     pub(super) fn reach(&self, cluster: ClusterView<'_>) -> (u8, u8) {
         self.tally.reach(|node| self.counts(cluster, *node))

@@ -23,7 +23,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::{Change, ConditionalWrite, Epoch, IdempotencyKey};
+use shoal_protocol::conditional::{Change, ConditionalWrite, Epoch, IdempotencyKey, Proposal};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Partition, RequestId, Tenant};
 use shoal_protocol::peer::PeerResponse;
@@ -110,9 +110,28 @@ pub(super) struct Waiter<T> {
     /// The outcome in the state that was proposed last.
     pub(super) outcome: Option<PeerResponse>,
     /// The transaction whose record a read asks for, instead of the value.
-    pub(super) record: Option<IdempotencyKey>,
+    pub(super) record: Option<RecordRead>,
     /// When a blocked write stops waiting; never after its deadline.
     pub(super) blocked_until: Option<Instant>,
+}
+
+/// The read of a transaction's record.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RecordRead {
+    pub(super) idempotency_key: IdempotencyKey,
+    /// The digest that the record must have, if a client gets its outcome.
+    pub(super) digest: Option<u32>,
+}
+
+impl RecordRead {
+    pub(super) fn of(proposal: &Proposal) -> Option<Self> {
+        let idempotency_key = proposal.write.as_ref()?.idempotency_key;
+        let step = proposal.step()?;
+        if let TransactionStep::ReadOutcome { digest } = step {
+            return Some(Self { idempotency_key, digest: Some(*digest) });
+        }
+        (*step == TransactionStep::ReadRecord).then_some(Self { idempotency_key, digest: None })
+    }
 }
 
 /// The memory and the rounds of all tenants.
@@ -253,7 +272,7 @@ impl<T> KeyQueue<T> {
         self.fill_batch();
     }
 
-    fn waiters(&self) -> impl Iterator<Item = &Waiter<T>> {
+    pub(super) fn waiters(&self) -> impl Iterator<Item = &Waiter<T>> {
         self.batch.iter().chain(&self.waiting).chain(&self.blocked)
     }
 

@@ -58,6 +58,7 @@ use shoal_storage::invariants::Violation;
 use shoal_storage::{LockLease, RowKey};
 
 use self::kept_epoch::{EPOCHS_BYTES_MAX, KeptEpoch};
+pub(super) use self::polling::poll_timeout;
 use super::fair_cache::FairCache;
 use super::lease_ages::LeaseAges;
 use super::lease_timers::LeaseTimers;
@@ -67,7 +68,7 @@ use super::queue::KeyQueue;
 use super::{Proposer, ProposerContext, ProposerEffect};
 use crate::quorum::PendingHandoff;
 
-impl<T> Proposer<T> {
+impl<T: Clone> Proposer<T> {
     /// Begins a round for the requests that wait for a key. The round counts against the share of
     /// `tenant`.
     pub(super) fn begin_round(

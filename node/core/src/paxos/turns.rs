@@ -162,6 +162,10 @@ impl<R> Turns<R> {
         responses
     }
 
+    pub(super) fn is_granted(&self, name: TurnName) -> bool {
+        self.granted.contains_key(&name)
+    }
+
     /// Returns when `advance` must be called next.
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
         self.next_deadline

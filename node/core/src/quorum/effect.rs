@@ -19,6 +19,10 @@ pub enum Effect<T> {
     },
     /// Respond to the `Relay` request that was started with this number.
     Relayed { number: u64, response: PeerResponse },
+    /// Tell the client that its request is in progress.
+    InProgress { to: T },
+    /// Tell the sender of the `Relay` request with this number that it is in progress.
+    RelayInProgress { number: u64 },
     /// Note for handoff that a primary has not acknowledged a write.
     PendingHandoff(PendingHandoff),
     /// Exchange cluster metadata, because views differ.

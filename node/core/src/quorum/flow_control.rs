@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 use shoal_protocol::address::Place;
 use shoal_protocol::backup::FEED_KEYS_BYTES;
 use shoal_protocol::error::Resource;
+use shoal_protocol::frame::PROGRESS_EVERY;
 use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::peer::{ApplyCause, LinkStream, ListRequest, ReplicaRequest};
 use shoal_protocol::sorted::SortedMap;
@@ -67,6 +68,8 @@ struct PeerWindow {
     in_flight: [Shares; 3],
     /// The order of the waiting requests. It can name withdrawn ones.
     queues: [FairQueue<RequestId>; 3],
+    /// When the waiting requests may be reported as in progress again.
+    next_report_at: Instant,
 }
 
 /// What a request takes of a window.
@@ -105,7 +108,7 @@ impl<T> Flow<T> {
             bytes,
         };
 
-        let PeerWindow { in_flight, queues } = self.windows.or_default(&claim.to);
+        let PeerWindow { in_flight, queues, .. } = self.windows.or_default(&claim.to);
         let queue = &mut queues[class as usize];
         if queue.size_of(claim.tenant) == 0 && claim.fits(in_flight) {
             self.open.insert(request.request_id, claim.begin(now, in_flight, &mut request));
@@ -131,6 +134,18 @@ impl<T> Flow<T> {
                 self.advance(now, claim.to, out);
             }
         }
+    }
+
+    /// Notes that a request is in progress, so that it keeps its room after its deadline. Now and
+    /// then returns the requests that wait behind it, which are in progress, too.
+    pub(crate) fn on_progress(&mut self, now: Instant, request_id: RequestId) -> Vec<RequestId> {
+        let Some((claim, until)) = self.open.get_mut(&request_id) else { return Vec::new() };
+        *until = (now + RESPONSE_WITHIN).max(*until);
+
+        let window = self.windows.get_mut(&claim.to).filter(|window| window.next_report_at <= now);
+        let Some(window) = window else { return Vec::new() };
+        window.next_report_at = now + PROGRESS_EVERY;
+        window.queues.iter().flat_map(FairQueue::iter).map(|(_, id)| *id).collect()
     }
 
     /// Drops a request, unless it was sent already. Returns whether it was dropped.
@@ -222,7 +237,7 @@ impl<T> Flow<T> {
 
     /// Sends the waiting requests to `to` that fit now, in the fair order of their tenants.
     fn advance(&mut self, now: Instant, to: NodeId, out: &mut VecDeque<OutgoingRequest<T>>) {
-        let Some(PeerWindow { in_flight, queues }) = self.windows.get_mut(&to) else { return };
+        let Some(PeerWindow { in_flight, queues, .. }) = self.windows.get_mut(&to) else { return };
         for queue in queues {
             while let Some((_, id)) = queue.pop_where(|_, id| {
                 self.waiting.get(id).is_none_or(|(claim, _)| claim.fits(in_flight))

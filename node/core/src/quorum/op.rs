@@ -202,7 +202,7 @@ impl Op {
             Self::Watch(watch) => watch.woken(cx),
             Self::Changes(listing) => listing.woken(cx),
             Self::Scan(scan) => scan.woken(cx),
-            Self::Proposing(proposing) => proposing.send_to_next(cx),
+            Self::Proposing(proposing) => proposing.woken(cx),
         }
     }
 

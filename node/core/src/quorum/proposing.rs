@@ -158,6 +158,15 @@ impl Proposing {
         Step::Pending
     }
 
+    /// Asks the next replica as well, unless a proposer is known to be at work.
+    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if let Some(until) = cx.in_progress_until.filter(|_| !self.waiting.is_empty()) {
+            cx.wake_at(until);
+            return Step::Pending;
+        }
+        self.send_to_next(cx)
+    }
+
     pub(crate) fn on_response(
         &mut self,
         cx: &mut OpContext<'_>,

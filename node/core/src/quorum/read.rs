@@ -320,6 +320,11 @@ impl Read {
             self.send_request(cx, node);
         }
 
+        if let Some(until) = cx.in_progress_until {
+            cx.wake_at(until);
+            return Step::Pending;
+        }
+
         // If the read needs several quorums, prefer a replica of one that is still incomplete.
         self.replicas.candidates.sort_by_key(|node| !self.tally.awaits(*node));
         if self.send_to_next(cx) {

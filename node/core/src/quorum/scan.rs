@@ -177,6 +177,9 @@ impl ScanPages {
     }
 
     pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if let Some(until) = cx.in_progress_until {
+            self.walk.postpone_hedge(until);
+        }
         self.walk.woken(cx.cluster, &self.selection);
         self.advance(cx)
     }

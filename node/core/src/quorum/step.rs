@@ -27,6 +27,9 @@ pub(crate) struct OpContext<'a> {
     pub(crate) cluster: ClusterView<'a>,
     /// The deadline of the requests to replicas.
     pub(crate) deadline: Instant,
+    /// Set while a request of the operation is in progress on a link or a disk. Until then, no
+    /// timer may ask a further node (docs/design/wire.md#narrow-links).
+    pub(crate) in_progress_until: Option<Instant>,
     /// How long replicas have taken lately.
     pub(crate) hedge: &'a Hedge,
     pub(crate) next_id: &'a mut u64,

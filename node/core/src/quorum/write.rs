@@ -426,6 +426,11 @@ impl Write {
         }
 
         let now = cx.cluster.now.instant;
+        if let Some(until) = cx.in_progress_until {
+            self.validators.postpone_hedge(until);
+            self.relays.postpone_hedges(until);
+            self.fallbacks.hedge_at = self.fallbacks.hedge_at.map(|at| at.max(until));
+        }
         let is_validator_slow = self.validators.hedge_at().is_some_and(|at| at <= now);
         let step = if is_validator_slow { self.hedge_validation(cx) } else { self.decide(cx) };
 

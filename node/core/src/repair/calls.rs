@@ -104,6 +104,15 @@ impl RepairCalls {
         Some(call)
     }
 
+    /// Lets a call last at least until `until`.
+    pub(super) fn postpone(&mut self, id: RequestId, until: Instant) {
+        if let Some(call) = self.open.get_mut(&id).filter(|call| call.deadline < until) {
+            self.by_deadline.remove(&(call.deadline, id));
+            self.by_deadline.insert((until, id));
+            call.deadline = until;
+        }
+    }
+
     /// Removes and returns one call whose deadline has passed.
     pub(super) fn expired(&mut self, now: Instant) -> Option<RepairCall> {
         let (_, id) = *self.by_deadline.first().filter(|(at, _)| *at <= now)?;

@@ -292,6 +292,13 @@ impl Handoff {
         }
     }
 
+    /// Notes that a row is still on its way to the target.
+    pub fn in_progress(&mut self, now: Instant, id: DeliveryId) {
+        let Some(job) = self.jobs.values_mut().find(|job| job.awaits(id)) else { return };
+        job.progressed_at = now;
+        self.update_deadline(now);
+    }
+
     /// Handles the receiver's response to one row.
     pub fn given(
         &mut self,

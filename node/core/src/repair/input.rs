@@ -92,6 +92,8 @@ pub enum RepairInput {
     Horizon(Day),
     /// The response to a `Request` or a `Heal`.
     Response { request_id: RequestId, response: PeerResponse },
+    /// A `Request` or its response is still on its way.
+    InProgress(RequestId),
     /// The rows of an `Ingest` are durable.
     Ingested { request_id: RequestId },
     /// These rows cannot be read.

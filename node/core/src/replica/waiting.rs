@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use shoal_protocol::frame::PROGRESS_EVERY;
 use shoal_protocol::id::{Lsn, Tenant};
 use shoal_protocol::time::{Instant, Now};
 use shoal_storage::{RowKey, slowdown};
@@ -66,17 +67,27 @@ pub(crate) struct Unsynced<T> {
     last: Lsn,
     /// When the store last synced, or had nothing to sync. A hung disk shows as a long time since.
     progress_at: Instant,
+    /// When the votes up to an lsn are reported as in progress, if they still wait.
+    next_report: Option<(Instant, Lsn)>,
 }
 
 impl<T> Default for Unsynced<T> {
     fn default() -> Self {
-        Self { responses: Vec::new(), last: Lsn::default(), progress_at: Instant(0) }
+        Self {
+            responses: Vec::new(),
+            last: Lsn::default(),
+            progress_at: Instant(0),
+            next_report: None,
+        }
     }
 }
 
 impl<T> Unsynced<T> {
     pub(crate) fn push(&mut self, lsn: Lsn, response: ReplicaEffect<T>) {
         self.last = self.last.max(lsn);
+        if matches!(response, ReplicaEffect::Voted { .. }) {
+            self.next_report.get_or_insert((self.progress_at + PROGRESS_EVERY / 2, lsn));
+        }
         self.responses.push((lsn, response));
     }
 
@@ -89,6 +100,33 @@ impl<T> Unsynced<T> {
         // Give back the memory of a burst.
         if self.responses.is_empty() {
             self.responses.shrink_to(KEPT_COUNT);
+            self.next_report = None;
+        }
+    }
+
+    /// Returns when `report_slow_votes` must be called next.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.next_report.map(|(at, _)| at)
+    }
+
+    /// Tells the proposers of votes that have waited for a while that the disk is at work. Their
+    /// next attempt would only give it the same value to write again.
+    pub(crate) fn report_slow_votes(&mut self, now: Instant, out: &mut Vec<ReplicaEffect<T>>)
+    where
+        T: Clone,
+    {
+        let Some((_, slow_through)) = self.next_report.take_if(|(at, _)| *at <= now) else {
+            return;
+        };
+        if now.since(self.progress_at) > SLOW_SYNC_MAX {
+            return;
+        }
+        for (lsn, response) in &self.responses {
+            let ReplicaEffect::Voted { to, .. } = response else { continue };
+            if *lsn <= slow_through {
+                out.push(ReplicaEffect::InProgress { to: to.clone() });
+            }
+            self.next_report = Some((now + PROGRESS_EVERY, self.last));
         }
     }
 
@@ -267,6 +305,10 @@ impl RowContention {
 /// Time without a sync after which a disk counts as hung. Guess. With a shorter time, a disk that
 /// only pauses would be taken for hung; with a longer one, a hung disk would be noticed later.
 const STALLED_AFTER: Duration = Duration::from_secs(20);
+/// A disk that has synced nothing for longer is not reported to be at work. Guess: a few of the
+/// largest values on a very slow disk. With more, a round waits longer for a hung disk, although
+/// another replica may have returned.
+const SLOW_SYNC_MAX: Duration = Duration::from_secs(3);
 /// Most responses for which an empty list keeps memory. Guess. With fewer, a busy store would
 /// allocate the list again after each sync; more is memory that lies idle.
 const KEPT_COUNT: usize = 256;

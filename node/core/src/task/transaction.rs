@@ -69,6 +69,18 @@ impl TransactionTask {
         })
     }
 
+    /// Creates the task of a transaction that may not begin, because of an overload. It responds
+    /// with the outcome of an earlier attempt, or else with `overloaded`.
+    pub(crate) fn for_outcome(
+        cluster: ClusterView<'_>,
+        client: &Call<()>,
+        transaction: Transaction,
+    ) -> Result<Self, RequestError> {
+        transaction.check()?;
+        let commit = TwoPhaseCommit::new(cluster, client, transaction, TurnPolicy::IfBusy)?;
+        Ok(Self::Commit(Box::new(commit.only_for_outcome())))
+    }
+
     /// Returns the keys that count in the coordinator's `Contention` while this task runs.
     pub(crate) fn wanted_keys(&self) -> &[u64] {
         match self {

@@ -65,6 +65,10 @@ pub(crate) enum Command {
         request: RequestId,
         response: PeerResponse,
     },
+    /// Tell a native client or another node that its request is in progress.
+    Progress {
+        request: RequestId,
+    },
     /// Free the place of another node's request that gets no response.
     DropPeerCall {
         request: RequestId,

@@ -11,7 +11,7 @@ use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Tenant;
 
-use super::links::frame_limit;
+use super::frames::frame_limit;
 use crate::limits::connection_limit::ClientKey;
 use crate::limits::slots::FairSlots;
 

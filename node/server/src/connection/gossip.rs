@@ -22,7 +22,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::datagrams::GossipSender;
 use super::event::{Event, EventSender};
-use super::links::{Frames, PEER_HELLO_BYTES_MAX, decode, expect, run, send_frame};
+use super::frames::Frames;
+use super::links::{PEER_HELLO_BYTES_MAX, decode, expect, run, send_frame};
 use super::load::RemoteKind;
 use super::outbox::{LinkEnd, Outbox};
 use crate::tls::PeerIdentity;

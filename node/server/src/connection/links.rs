@@ -32,32 +32,30 @@
 
 use std::cell::Cell;
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use quinn::{Connection, RecvStream, SendStream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use shoal_core::admission::Account;
 use shoal_core::node::{Caller, ConnectionId, Input, LinkId};
 use shoal_protocol::client::{
     ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest,
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::{RequestError, Resource};
-use shoal_protocol::frame::{
-    CLIENT_FRAME_BYTES_MAX, Frame, FrameError, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX,
-};
+use shoal_protocol::feature::Features;
+use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::peer::{PeerCall, PeerHello, PeerResponse, Refusal};
 use shoal_protocol::trace::TraceParent;
 use shoal_protocol::watch::WatchRequest;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use super::decoding::{decode_call, list_bytes};
 use super::event::{AdmittedClient, Event, EventSender, OpenOutbox};
-use super::load::{RemoteKind, is_large, reserve_and_read};
+use super::frames::{Frames, frame_limit, protocol_error};
+use super::load::RemoteKind;
 use super::outbox::{Admission, FrameTooLarge, LinkEnd, Outbox};
 use super::outboxes::watch_request;
 use super::streams::run_streams;
@@ -147,6 +145,9 @@ async fn accept_client<R: AsyncRead + Unpin>(
     }
 
     send_frame(outbox, FrameKind::Welcome, &welcome)?;
+    if features.contains(Features::PROGRESS) {
+        outbox.enable_signals();
+    }
     Ok(Caller { session: welcome.session.actor, principal, features })
 }
 
@@ -180,6 +181,13 @@ pub(crate) async fn serve_peer(
             if frame.kind == FrameKind::Trace {
                 let parent = decode_trace_parent(&frame)?;
                 return sender.send(Event::Trace { link, request: frame.request, parent }).await;
+            }
+            // Only the other node can act on the progress of responses.
+            if frame.kind == FrameKind::Receipt {
+                for request in outbox.on_receipt(frame.request, connection.rtt()) {
+                    outbox.signal(FrameKind::Progress, request);
+                }
+                return Ok(());
             }
             expect(&frame, FrameKind::Request)?;
             receive_peer_call(frame, link, from, &outbox, sender).await
@@ -238,11 +246,21 @@ pub(crate) async fn call_peer(
                     .await?;
                 verdict.map_err(LinkEnd::Refused)?;
 
-                // The event loop now queues requests in the outbox. Only responses arrive here.
-                run_streams(connection, frames, &outbox, async |frame| {
-                    receive_response(frame, node, sender).await
-                })
-                .await
+                // The event loop now queues requests in the outbox. No requests arrive here.
+                let take = async |frame: Frame| {
+                    let requests = if frame.kind == FrameKind::Receipt {
+                        outbox.on_receipt(frame.request, connection.rtt())
+                    } else if frame.kind == FrameKind::Progress {
+                        vec![frame.request]
+                    } else {
+                        return receive_response(frame, node, sender).await;
+                    };
+                    if requests.is_empty() {
+                        return Ok(());
+                    }
+                    sender.send(Event::Input(Input::InProgress { at: node, requests })).await
+                };
+                run_streams(connection, frames, &outbox, take).await
             }
             // The address belongs to another node now.
             DialPurpose::Link { .. } => Err(LinkEnd::Closed),
@@ -458,87 +476,7 @@ fn admit(frame: &Frame, tenant: Option<Tenant>, outbox: &Outbox) -> Result<Capac
     }
 }
 
-/// Splits a stream into frames.
-pub(crate) struct Frames<R> {
-    reader: R,
-    frames: FrameReader,
-}
-
 impl<R: AsyncRead + Unpin> Frames<R> {
-    /// Creates a reader for frames of up to `bytes_max`. Before the hello this limit is small.
-    pub(crate) fn new(reader: R, bytes_max: u32) -> Self {
-        Self { reader, frames: FrameReader::new(bytes_max) }
-    }
-
-    /// Changes the largest length of frames, and keeps the bytes that are read already.
-    pub(crate) fn allow(&mut self, bytes_max: u32) {
-        let rest = self.frames.buffer().split();
-        self.frames = FrameReader::new(bytes_max);
-        self.frames.buffer().unsplit(rest);
-    }
-
-    /// Returns the next frame.
-    pub(crate) async fn next(&mut self) -> Result<Frame, LinkEnd> {
-        loop {
-            if let Some(frame) = self.frames.next_frame().map_err(malformed)? {
-                return Ok(frame);
-            }
-            self.read().await?;
-        }
-    }
-
-    /// Returns a client's next frame. The memory for a large one is reserved first.
-    async fn next_from_client(&mut self, outbox: &Outbox) -> Result<Frame, LinkEnd> {
-        loop {
-            if let Some(frame) = self.frames.next_frame().map_err(malformed)? {
-                return Ok(frame);
-            }
-            if let Some(bytes) = self.frames.announced()
-                && is_large(bytes)
-                && let Some(account) = outbox.account()
-            {
-                return self.read_large(bytes, &account).await;
-            }
-            self.read().await?;
-        }
-    }
-
-    /// Reads a frame of `bytes` once the client's share has memory for all of it. The frame must
-    /// then arrive at a steady pace, so that a slow sender cannot hold the memory.
-    async fn read_large(&mut self, bytes: u32, account: &Account) -> Result<Frame, LinkEnd> {
-        let received = AtomicUsize::new(0);
-        let read = async {
-            loop {
-                received.store(self.frames.buffer().len(), Relaxed);
-                self.read().await?;
-                if let Some(frame) = self.frames.next_frame().map_err(malformed)? {
-                    return Ok(frame);
-                }
-            }
-        };
-        // The reservation ends with this function. The request is counted again when it is
-        // admitted.
-        let (frame, _reservation) =
-            reserve_and_read(account, bytes, &received, read).await.map_err(LinkEnd::Refused)?;
-
-        // The unread bytes share their allocation with the large frame. Copy them, or they would
-        // keep all of it alive for as long as the connection is not read.
-        if bytes as usize > READ_BYTES {
-            *self.frames.buffer() = self.frames.buffer()[..].into();
-        }
-        frame
-    }
-
-    /// Appends the bytes that have arrived to the buffer, or waits for some.
-    async fn read(&mut self) -> Result<(), LinkEnd> {
-        self.frames.buffer().reserve(READ_BYTES);
-        if self.reader.read_buf(self.frames.buffer()).await? == 0 {
-            Err(LinkEnd::Closed)
-        } else {
-            Ok(())
-        }
-    }
-
     /// Reads the frame that begins the conversation.
     pub(crate) async fn first<T: DeserializeOwned>(
         &mut self,
@@ -592,27 +530,11 @@ fn send_response<T: Serialize>(
     outbox.queue(FrameKind::Response, request, body).map_err(too_large)
 }
 
-fn malformed(error: FrameError) -> LinkEnd {
-    if let FrameError::TooLarge { bytes, bytes_max } = error {
-        LinkEnd::Refused(frame_limit(bytes.into(), bytes_max))
-    } else {
-        protocol_error(error)
-    }
-}
-
 fn too_large(error: FrameTooLarge) -> LinkEnd {
     LinkEnd::Refused(frame_limit(error.bytes, PEER_FRAME_BYTES_MAX))
 }
 
 /// Returns the error for a frame that is too large.
-pub(crate) fn frame_limit(actual: u64, max: u32) -> RequestError {
-    RequestError::Limit { limit: "frame".to_owned(), actual, max: max.into() }
-}
-
-fn protocol_error(reason: impl ToString) -> LinkEnd {
-    LinkEnd::Refused(RequestError::BadRequest { reason: reason.to_string() })
-}
-
 /// Longest time from the opening of a stream to the complete hello.
 pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
 /// How long a goodbye can take to reach the other end.
@@ -622,9 +544,6 @@ const CLIENT_HELLO_BYTES_MAX: u32 = 64 << 10;
 /// Largest hello of a node, in bytes. With two lists of 16 addresses of up to 261 bytes it has
 /// fewer than 10,000.
 pub(crate) const PEER_HELLO_BYTES_MAX: u32 = 64 << 10;
-/// Buffer space reserved before each read, in bytes. Guess: a few full packets. With less, a busy
-/// connection needs more reads; with more, each idle one keeps more memory.
-const READ_BYTES: usize = 64 << 10;
 /// Largest request for the status, in bytes. While the node is at a limit, larger requests are not
 /// decoded.
 const STATUS_BYTES_MAX: usize = 64;
@@ -633,29 +552,7 @@ const STATUS_BYTES_MAX: usize = 64;
 mod tests {
     use std::collections::BTreeMap;
 
-    use shoal_core::admission::Budget;
-    use shoal_protocol::frame::write_frame;
-
     use super::*;
-    use crate::config::limits::{LinkLimits, LoadLimits};
-    use crate::connection::load::Load;
-
-    #[tokio::test]
-    async fn a_connection_that_is_not_read_does_not_keep_the_memory_of_its_last_large_frame() {
-        let outbox = Outbox::new(
-            LinkLimits::default(),
-            Load::new(LoadLimits::default()).into(),
-            RemoteKind::Client,
-        );
-        outbox.charge_to(&Budget::new(16 << 20).account("ada"));
-        let mut sent = bytes::BytesMut::new();
-        write_frame(&mut sent, FrameKind::Request, RequestId(1), |body| body.resize(1 << 20, 0));
-        write_frame(&mut sent, FrameKind::Request, RequestId(2), |_| ());
-
-        let mut frames = Frames::new(&sent[..], CLIENT_FRAME_BYTES_MAX);
-        assert!(frames.next_from_client(&outbox).await.unwrap().body.is_unique());
-        assert_eq!(frames.next_from_client(&outbox).await.unwrap().request, RequestId(2));
-    }
 
     #[test]
     fn a_goodbye_with_very_many_values_is_not_decoded() {

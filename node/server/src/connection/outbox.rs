@@ -35,8 +35,10 @@ use shoal_protocol::peer::LinkStream;
 use shoal_storage::table::Table;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::load::{Load, RemoteKind};
+use super::receipts::{QueuedFrame, Undelivered};
 use crate::config::limits::LinkLimits;
 use crate::limits::time_shares::unless_stalled;
 
@@ -64,7 +66,11 @@ struct Inner {
     /// The buffer to which frames are appended.
     buffer: BytesMut,
     /// Frames for a node, which are written after `buffer`.
-    backlog: LinkQueue<BytesMut>,
+    backlog: LinkQueue<(BytesMut, Option<QueuedFrame>)>,
+    /// The requests or responses for a node that have left the backlog, and have no receipt yet.
+    undelivered: Undelivered,
+    /// Whether the other end is a client that wants reports of progress.
+    wants_progress: bool,
     /// Bytes in all buffers, including the one that is being written.
     waiting_bytes: usize,
     /// What this connection takes of its tenant's share; `None` before the hello, and for nodes.
@@ -93,7 +99,11 @@ impl Inner {
     /// Moves frames from the backlog into the buffer, until that has `bytes`.
     fn refill(&mut self, bytes: usize) {
         while self.buffer.len() < bytes && !self.backlog.is_empty() {
-            self.buffer.unsplit(self.backlog.pop().unwrap_or_default());
+            let (frame, queued) = self.backlog.pop().unwrap_or_default();
+            self.buffer.unsplit(frame);
+            if let Some(queued) = queued {
+                self.undelivered.push(queued);
+            }
         }
     }
 
@@ -382,6 +392,16 @@ impl Outbox {
         request: RequestId,
         body: &T,
     ) -> Result<(), FrameTooLarge> {
+        self.queue_encoded(tenant, kind, request, |out| codec::encode_to(body, out))
+    }
+
+    fn queue_encoded(
+        &self,
+        tenant: Option<Tenant>,
+        kind: FrameKind,
+        request: RequestId,
+        encode: impl FnOnce(&mut BytesMut),
+    ) -> Result<(), FrameTooLarge> {
         let mut inner = self.inner.borrow_mut();
         if inner.state != OutboxState::Open {
             return Ok(());
@@ -403,7 +423,7 @@ impl Outbox {
         }
 
         // The length is known only after encoding, so a frame that is too large is taken back.
-        write_frame(&mut inner.buffer, kind, request, |out| codec::encode_to(body, out));
+        write_frame(&mut inner.buffer, kind, request, encode);
         let bytes = (inner.buffer.len() - start) as u64;
         if bytes > u64::from(PEER_FRAME_BYTES_MAX) {
             inner.buffer.truncate(start);
@@ -417,10 +437,16 @@ impl Outbox {
         // tenant's large writes do not delay the small requests of the others.
         let must_wait =
             start >= LINK_BUFFER_BYTES || !inner.full.is_empty() || !inner.backlog.is_empty();
-        if self.side == RemoteKind::Peer && must_wait {
-            let frame = BytesMut::from(&inner.buffer[start..]);
-            inner.buffer.truncate(start);
-            inner.backlog.push(tenant, frame, bytes as usize);
+        if self.side == RemoteKind::Peer {
+            let queued = matches!(kind, FrameKind::Request | FrameKind::Response)
+                .then(|| QueuedFrame { request, queued_at: Instant::now() });
+            if must_wait {
+                let frame = BytesMut::from(&inner.buffer[start..]);
+                inner.buffer.truncate(start);
+                inner.backlog.push(tenant, (frame, queued), bytes as usize);
+            } else if let Some(queued) = queued {
+                inner.undelivered.push(queued);
+            }
         }
         // Only the data counts in the client's share. So capacity that was reserved in vain must
         // not wait with it.
@@ -437,6 +463,45 @@ impl Outbox {
         }
         self.queued.notify_one();
         Ok(())
+    }
+
+    /// Lets `signal` reach the client at the other end.
+    pub(crate) fn enable_signals(&self) {
+        self.inner.borrow_mut().wants_progress = true;
+    }
+
+    /// Queues a `Progress` or a `Receipt`, if the other end reads such frames. On a link they take
+    /// the stream of the watches, so that they pass the frames that they are about.
+    pub(crate) fn signal(&self, kind: FrameKind, request: RequestId) {
+        let outbox = match self.side {
+            RemoteKind::Peer => self.stream(LinkStream::Watches),
+            RemoteKind::Client if self.inner.borrow().wants_progress => self,
+            RemoteKind::Client => return,
+        };
+        // A frame without a body is not too large.
+        let _ = outbox.queue_encoded(None, kind, request, |_| ());
+    }
+
+    /// Takes a receipt of the node at the other end. Returns the ids of the frames that must be
+    /// reported as in progress now.
+    pub(crate) fn on_receipt(&self, named: RequestId, round_trip: Duration) -> Vec<RequestId> {
+        let mut requests = Vec::new();
+        for stream in [LinkStream::Short, LinkStream::Bulk, LinkStream::Watches] {
+            let inner = &mut *self.stream(stream).inner.borrow_mut();
+            // No timer repeats the polls of watches.
+            if inner.undelivered.on_receipt(named, round_trip) && stream != LinkStream::Watches {
+                requests.extend(inner.undelivered.requests());
+                let backlog = inner.backlog.iter().filter_map(|(_, queued)| *queued);
+                requests.extend(backlog.map(|queued| queued.request));
+            }
+        }
+        requests
+    }
+
+    /// Returns whether a frame for this stream of a link is in progress as soon as it is queued.
+    pub(crate) fn is_backed_up(&self, stream: LinkStream) -> bool {
+        stream != LinkStream::Watches
+            && self.stream(stream).inner.borrow().undelivered.is_backed_up()
     }
 
     /// Queues a goodbye as the last frame.

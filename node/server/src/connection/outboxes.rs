@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use shoal_core::admission::Reservation;
+use shoal_core::node::Input;
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX};
@@ -22,7 +23,7 @@ use tracing::warn;
 use super::command::{Command, OutboxId};
 use super::datagrams::GossipSender;
 use super::event::Event;
-use super::links::frame_limit;
+use super::frames::frame_limit;
 use super::outbox::{FrameTooLarge, Outbox};
 
 /// The connections of one thread, from their first byte to their end.
@@ -63,10 +64,19 @@ impl Outboxes {
             Command::RespondToPeer { request, response } => {
                 respond_to_peer(outbox?, request, &response)
             }
+            Command::Progress { request } => outbox?.signal(FrameKind::Progress, request),
             Command::DropPeerCall { request } => _ = outbox?.close_request(request),
             Command::Call { to, request, call, parent } => {
                 match check_call(outbox?, &call, &mut self.unsent_watches) {
-                    CallVerdict::Send => send_call(outbox?, request, &call, parent),
+                    CallVerdict::Send => {
+                        let link = outbox?;
+                        let stream = call.stream();
+                        send_call(link, request, &call, parent);
+                        if link.is_backed_up(stream) {
+                            let requests = vec![request];
+                            return Some(Event::Input(Input::InProgress { at: to, requests }));
+                        }
+                    }
                     CallVerdict::Refuse => {
                         let watch_number = watch_number(&call);
                         return Some(Event::NotSent { link: id, to, request, watch_number });
@@ -121,6 +131,9 @@ fn respond_to_peer(outbox: &Outbox, request: RequestId, response: &PeerResponse)
     {
         Refusal::Request(frame_limit(frame.bytes, PEER_FRAME_BYTES_MAX))
     } else {
+        if outbox.is_backed_up(stream) {
+            outbox.signal(FrameKind::Progress, request);
+        }
         return;
     };
     let _ = outbox.queue_for(tenant, FrameKind::Response, request, &PeerResponse::Refused(refusal));

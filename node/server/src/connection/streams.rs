@@ -16,7 +16,8 @@ use quinn::{Connection, RecvStream};
 use shoal_protocol::frame::{Frame, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::peer::LinkStream;
 
-use super::links::{Frames, run};
+use super::frames::Frames;
+use super::links::run;
 use super::outbox::{LinkEnd, Outbox};
 use crate::quic::packets::{Contained, contain};
 
@@ -30,7 +31,7 @@ pub(super) async fn run_streams(
 ) -> Result<Infallible, LinkEnd> {
     let read = async |mut frames: Frames<Contained<RecvStream>>| -> Result<Infallible, LinkEnd> {
         loop {
-            take(frames.next().await?).await?;
+            take(frames.next_from_peer(outbox).await?).await?;
         }
     };
     let accept = async || {

@@ -635,6 +635,15 @@ impl EventLoop {
                 self.telemetry.tracer.on_peer_response((link, request), &response, &self.clock);
                 self.io.send(link, Command::RespondToPeer { request, response });
             }
+            Effect::ProgressToClient { connection, request } => {
+                // HTTP has no frame for this.
+                if !self.connections.http_requests.contains_key(&connection) {
+                    self.io.send(connection, Command::Progress { request });
+                }
+            }
+            Effect::ProgressToPeer { link, request } => {
+                self.io.send(link, Command::Progress { request })
+            }
             Effect::DropPeerCall { link, request } => {
                 self.telemetry.tracer.peer_dropped((link, request), &self.clock);
                 self.io.send(link, Command::DropPeerCall { request });

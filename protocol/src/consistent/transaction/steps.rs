@@ -88,6 +88,12 @@ pub enum TransactionStep {
     /// Ask for a turn, or end it. The proposer does this in memory, without a round. Result:
     /// `Turn`.
     Turn(TurnStep),
+    /// Like `ReadRecord`, for a client that repeats its transaction. Errors:
+    /// `IdempotencyKeyReused`.
+    ReadOutcome {
+        /// See `Transaction::digest`.
+        digest: u32,
+    },
 }
 
 /// A step about a *turn*: the right to use busy keys next. The idempotency key names the turn.
@@ -162,7 +168,7 @@ impl TransactionStep {
     /// Returns whether the step can change the row of its key.
     #[must_use]
     pub const fn is_write(&self) -> bool {
-        !matches!(self, Self::ReadRecord | Self::Turn(_))
+        !matches!(self, Self::ReadRecord | Self::ReadOutcome { .. } | Self::Turn(_))
     }
 
     /// Returns the bytes of the values and names that the step brings.

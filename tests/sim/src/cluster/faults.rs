@@ -19,6 +19,8 @@ pub enum Act {
     Free(Vec<Pair>),
     /// An endpoint's messages take this many times as long.
     SlowNode(usize, u32),
+    /// All links and disks have this bandwidth from now on.
+    Narrow(Bandwidth),
     /// A machine loses power.
     Crash(usize),
     /// A machine loses its disk, and gets an empty one.
@@ -66,6 +68,15 @@ pub enum Act {
     SetClockBack(usize, Duration),
     /// A fault of a disk.
     Disk(usize, DiskAct),
+}
+
+/// Limits of the hardware, in bytes a second.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Bandwidth {
+    /// From each node to each other one.
+    pub link: Option<u64>,
+    /// For each write-ahead log.
+    pub disk: Option<u64>,
 }
 
 /// Topics of requests between nodes.

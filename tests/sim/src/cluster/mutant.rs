@@ -41,6 +41,8 @@ pub enum Mutant {
     /// A node keeps its links with a process after it has accepted another process of the same
     /// node.
     LinksToBoth,
+    /// Nobody is told that a request is in progress, so timers send its value again.
+    NoProgressReports,
     /// An offline write replaces only what its device has seen.
     NothingOvertaken,
     /// A written number resets the additions that it includes.
@@ -73,7 +75,7 @@ impl Mutant {
         Self::OUTSIDE.into_iter().chain(rules.map(Self::Breaks))
     }
 
-    const OUTSIDE: [Self; 21] = [
+    const OUTSIDE: [Self; 22] = [
         Self::AckBeforeSync,
         Self::QuorumOfOne,
         Self::SkipCovered,
@@ -90,6 +92,7 @@ impl Mutant {
         Self::ReadUnderAnyView,
         Self::WriteUnderAnyView,
         Self::LinksToBoth,
+        Self::NoProgressReports,
         Self::NothingOvertaken,
         Self::PutsConsumeEdits,
         Self::OutboxNotStored,

@@ -2,6 +2,7 @@
 //!
 //! Shape: the cluster is small, and calls come in bursts, in the middle of which faults begin. With
 //! short days, the clients also delete all keys and pause, so that the next burst meets a purge.
+//! A third of the seeds have large documents, and links or disks of limited bandwidth (`narrow`).
 //! Rules: those of `crate::conditional::transactions`. When the faults have ended, all intents and
 //! open records go without any request, and a transaction on all keys commits, at the latest
 //! when the clocks are trusted. Source: docs/design/transactions.md#simulation.
@@ -18,7 +19,8 @@ use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::transaction::{TurnCommand, TurnId, TurnRequest};
 
 use super::dice::Dice;
-use super::faults::{Act, DiskAct};
+use super::faults::{Act, Bandwidth, DiskAct};
+use super::narrow::NarrowHardware;
 use super::regions::MARKER;
 use super::rot::HEAL_MAX;
 use super::scenario::{COLLECTION, Scenario};
@@ -94,7 +96,7 @@ impl Scenario {
 impl Sim {
     /// Lets the clients work, and checks their responses.
     pub(super) fn transact(&mut self, has_days: bool) {
-        let log = TransactionLog::new(|key| {
+        let mut log = TransactionLog::new(|key| {
             let space = &self.history.spaces[key % 2];
             let collection =
                 if space.spec.layout == KeyspaceLayout::Key { &[] } else { COLLECTION };
@@ -104,6 +106,13 @@ impl Sim {
                 key: format!("{MARKER}-{key}").into(),
             }
         });
+        let narrow =
+            (self.scenario.seed % 3 == 2).then(|| NarrowHardware::draw(&mut self.world.dice));
+        if let Some(hardware) = narrow {
+            self.world.count("fault narrow bandwidth");
+            self.world.act(Act::Narrow(hardware.bandwidth));
+            log.pad_documents(hardware.value_bytes);
+        }
         let lag_ms = self.scenario.skew_ms + REPORT_DELAY_MS_MAX;
         let mut clients = TransactingClients {
             sim: self,
@@ -111,6 +120,7 @@ impl Sim {
             in_flight: BTreeMap::new(),
             lag_ms,
             has_met_lapsed_value: false,
+            narrow,
         };
         clients.work(has_days);
         clients.end(has_days);
@@ -153,6 +163,7 @@ struct TransactingClients<'a> {
     lag_ms: u64,
     /// Whether a request was refused for a value that only trusted clocks can delete.
     has_met_lapsed_value: bool,
+    narrow: Option<NarrowHardware>,
 }
 
 impl TransactingClients<'_> {
@@ -297,6 +308,10 @@ impl TransactingClients<'_> {
 
     fn end(&mut self, has_days: bool) {
         self.sim.calm();
+        // Each new day ends the open rounds, so days of two seconds leave slow ones no time.
+        if has_days && self.narrow.take().is_some() {
+            self.sim.world.act(Act::Narrow(Bandwidth::default()));
+        }
         self.receive_all();
         if !(self.sim.see_leavers_off() && self.sim.wait_until_serving() && self.await_recovery()) {
             return;
@@ -310,6 +325,9 @@ impl TransactingClients<'_> {
         self.receive_all();
         self.demand(&ActionList::read_all());
         self.demand(&ActionList::delete_all());
+        if let Some(hardware) = self.narrow {
+            self.sim.check_progress(hardware, &self.log.places[0]);
+        }
 
         if has_days && self.sim.await_horizon(1) {
             self.burst();

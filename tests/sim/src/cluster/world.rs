@@ -20,6 +20,7 @@ mod machines;
 mod network;
 mod open_calls;
 mod overheard;
+mod progress;
 mod residency;
 mod stale;
 mod storage;
@@ -49,6 +50,7 @@ pub(crate) use self::agenda::Agenda;
 use self::exchanges::MutantExchanges;
 use self::host::{Host, config};
 use self::network::Network;
+use self::progress::ProgressReport;
 use self::stale::Stale;
 use self::storage::StorageStep;
 use super::dice::Dice;
@@ -118,6 +120,7 @@ enum Event {
     BurstSent { pair: Pair },
     Pulse { pair: Pair },
     Peer(Box<Parcel>),
+    Progress { caller: usize, report: ProgressReport },
     Gossip { from: usize, to: usize, parcel: GossipParcel },
     Client(Box<MessageToNode>),
     Gone { node: usize, boot: u32, client: usize, session: SessionGrant },
@@ -387,6 +390,7 @@ impl World {
             Event::Iterate { node, .. } => *node,
             Event::Pulse { pair: (node, _) } | Event::Gossip { to: node, .. } => *node,
             Event::Peer(parcel) => parcel.to,
+            Event::Progress { caller, .. } => *caller,
             Event::Client(sent) => sent.node,
             Event::Boot { .. } | Event::BurstSent { .. } | Event::Outside(_) => return None,
         };
@@ -408,6 +412,7 @@ impl World {
             Event::BurstSent { pair } => self.end_burst(pair),
             Event::Pulse { pair } => self.pulse(pair),
             Event::Peer(parcel) => self.deliver(*parcel),
+            Event::Progress { report, .. } => self.deliver_progress(report),
             Event::Gossip { from, to, parcel } => {
                 self.feed(to, Input::Gossip { from: self.hosts[from].config.node, parcel });
             }
@@ -459,6 +464,11 @@ impl World {
                 Effect::RespondToPeer { link, request, response } => {
                     self.send_response(node, link, request, response)
                 }
+                Effect::ProgressToPeer { link, request } => {
+                    self.send_progress(ProgressReport::of_callee(link, request))
+                }
+                // Simulated clients are like those over HTTP, which get no such reports.
+                Effect::ProgressToClient { .. } => {}
                 Effect::Gossip { to, parcel } => self.send_gossip(node, to, parcel),
                 // Here every machine dials every other one, and requests are not traced.
                 Effect::Learn { .. } | Effect::Traced(_) | Effect::DropPeerCall { .. } => {}

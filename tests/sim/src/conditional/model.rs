@@ -341,6 +341,7 @@ impl Model {
                     self.send(Event::Response { attempt: to, response })
                 }
                 ProposerEffect::PendingHandoff(_)
+                | ProposerEffect::InProgress { .. }
                 | ProposerEffect::ExchangeMetadata { .. }
                 | ProposerEffect::Unsettled { .. } => {}
             }

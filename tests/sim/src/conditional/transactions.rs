@@ -49,6 +49,11 @@ impl TransactionLog {
         Self { places: std::array::from_fn(place), source, calls, faults }
     }
 
+    /// Makes the documents of later calls this much larger.
+    pub(crate) const fn pad_documents(&mut self, bytes: usize) {
+        self.source.padding_bytes = bytes;
+    }
+
     /// Returns the call to send next: a new one, or a write that is in doubt or has ended.
     pub(crate) fn draw(&mut self, dice: &mut Dice, now: Now) -> usize {
         let doubtful = self.doubtful();

@@ -22,6 +22,7 @@ mod lapsed_values;
 mod loads;
 mod lost_votes;
 mod minority;
+mod narrow_links;
 mod operating;
 mod oracle;
 mod overload;

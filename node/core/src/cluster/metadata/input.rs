@@ -26,6 +26,8 @@ pub enum MetadataInput {
     },
     /// A peer is not reachable.
     PeerDown(NodeId),
+    /// The request to a peer, or its response, is still on its way.
+    InProgress(NodeId),
     /// A peer has a different view: exchange states with it now.
     Differs(NodeId),
     /// The node behind a configured seed address was found; it may be this node.

@@ -81,6 +81,13 @@ impl MetadataPeers {
         }
     }
 
+    /// Begins the timeout of the open request to a peer again.
+    pub(super) fn postpone(&mut self, node: NodeId, now: Instant) {
+        if let Some(request) = self.by_id.get_mut(&node).and_then(|peer| peer.in_flight.as_mut()) {
+            request.until = now + RESPONSE_TIMEOUT;
+        }
+    }
+
     /// Drops expired requests.
     pub(super) fn expire(&mut self, now: Instant) {
         for peer in self.by_id.values_mut() {

@@ -4,6 +4,7 @@
 //! the queues long. So when timeouts outnumber responses, the coordinator sets a *concurrency
 //! limit*, and refuses further requests before they cost anything. Responses raise the limit, and
 //! timeouts lower it. It needs no estimate of what a request costs.
+//! A transaction that waits for its turn wastes no work, so its permit is *suspended* meanwhile.
 //! Source: docs/design/admission.md#load-shedding; Bronson et al., Metastable Failures in
 //! Distributed Systems (2021).
 //! Invariants: without timeouts, nothing is stored or refused here. Each `Permit` is ended once.
@@ -30,6 +31,8 @@ pub(crate) enum RequestClass {
     Write(ConsistencyLevel),
     Proposal,
     Transaction,
+    /// The read of the outcome of a transaction that was shed, but may be a repetition.
+    Outcome,
     Batch(ConsistencyLevel),
     Page(ConsistencyLevel),
     NewWatch,
@@ -55,6 +58,7 @@ pub(crate) struct Permit {
     deadline: Instant,
     /// Whether it was admitted under a limit.
     pub(crate) is_counted: bool,
+    is_suspended: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -104,11 +108,16 @@ impl Shedding {
         abandoned_count: impl FnOnce(Tenant) -> usize,
     ) -> Option<Permit> {
         let tenant = call.account.tenant();
-        let permit =
-            Permit { tenant, class, arrived: now, deadline: call.deadline, is_counted: false };
+        let permit = Permit {
+            tenant,
+            class,
+            arrived: now,
+            deadline: call.deadline,
+            is_counted: false,
+            is_suspended: false,
+        };
         let limiter = self.0.get_mut(&(tenant.credential, class));
-        let limiter =
-            limiter.filter(|limiter| now < limiter.until && limiter.subjects.covers(tenant));
+        let limiter = limiter.filter(|limiter| limiter.limits(now, tenant));
         let Some(Limiter {
             state: LimiterState::Limiting { eighths, is_full, .. },
             until,
@@ -140,8 +149,41 @@ impl Shedding {
         Some(Permit { is_counted: true, ..permit })
     }
 
+    /// Frees the place of a request that waits for its turn. However that wait ends, it counts as
+    /// neither a timeout nor a response.
+    pub(crate) fn suspend(&mut self, now: Instant, permit: &mut Permit) {
+        let key = (permit.tenant.credential, permit.class);
+        if std::mem::take(&mut permit.is_counted)
+            && let Some(limiter) = self.0.get_mut(&key)
+        {
+            limiter.open.remove(permit.tenant, 1);
+            if !limiter.is_needed(now) {
+                self.0.remove(&key);
+            }
+        }
+        permit.is_suspended = true;
+    }
+
+    /// Lets a suspended request count again, as if it had just arrived. It is not refused, because
+    /// the others that want its keys wait for it.
+    pub(crate) fn resume(&mut self, now: Instant, permit: &mut Permit) {
+        if !std::mem::take(&mut permit.is_suspended) {
+            return;
+        }
+        permit.arrived = now;
+        if let Some(limiter) = self.0.get_mut(&(permit.tenant.credential, permit.class))
+            && limiter.limits(now, permit.tenant)
+        {
+            limiter.open.add(permit.tenant, 1);
+            permit.is_counted = true;
+        }
+    }
+
     /// Notes how a request has ended.
     pub(crate) fn end(&mut self, now: Instant, permit: Permit, end: PermitEnd) {
+        if permit.is_suspended {
+            return;
+        }
         let key = (permit.tenant.credential, permit.class);
         let waited = now.since(permit.arrived);
         // A replica can give a request up shortly before its coordinator would.
@@ -182,6 +224,12 @@ impl Shedding {
 }
 
 impl Limiter {
+    fn limits(&self, now: Instant, tenant: Tenant) -> bool {
+        matches!(self.state, LimiterState::Limiting { .. })
+            && now < self.until
+            && self.subjects.covers(tenant)
+    }
+
     fn is_needed(&self, now: Instant) -> bool {
         now < self.until || self.open.total() > 0
     }
@@ -317,7 +365,7 @@ impl RequestClass {
     /// a second. A lower one would leave it idle; with a higher one, its queues might never drain.
     const fn count_min(self) -> usize {
         match self {
-            Self::Read(_) | Self::Write(_) | Self::Proposal => 16,
+            Self::Read(_) | Self::Write(_) | Self::Proposal | Self::Outcome => 16,
             Self::Transaction => 4,
             Self::Batch(_) | Self::Page(_) => 2,
             // One watch of a keyspace.

@@ -1,6 +1,7 @@
 //! Transactions on the keys `a` and `b`, with scripted proposers. The anchor is `a`.
 
 mod interruptions;
+mod queues;
 
 use shoal_protocol::conditional::{
     Ballot, Change, Condition, IdempotencyKey, Proposal, Stamp, Unmet, Version,

@@ -42,6 +42,7 @@ impl Node {
                 self.cpu.quantum.spend(to.tenant().unwrap_or(Tenant::BACKGROUND), 0);
                 self.respond_to(cx, to, response);
             }
+            ProposerEffect::InProgress { to } => self.report_progress(cx, to),
             ProposerEffect::PendingHandoff(handoff) => self.on_pending_handoff(cx, handoff),
             ProposerEffect::ExchangeMetadata { with } => {
                 self.notify_metadata(cx.now, MetadataInput::Differs(with), cx.out)

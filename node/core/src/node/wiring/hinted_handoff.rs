@@ -302,6 +302,13 @@ impl Node {
         self.end_step(cx);
     }
 
+    /// Notes that a delivery is still on its way.
+    pub(crate) fn on_handoff_progress(&mut self, now: Instant, request: RequestId) {
+        if let Some((id, _)) = self.repairs.handoff_calls.deliveries.get(&request) {
+            self.repairs.handoff.in_progress(now, *id);
+        }
+    }
+
     /// Handles the response to a delivered object. It can come from this node's own replica.
     pub(crate) fn handoff_delivered(
         &mut self,

@@ -58,6 +58,7 @@ impl Node {
             ReplicaEffect::Respond { .. }
             | ReplicaEffect::Ack { .. }
             | ReplicaEffect::Voted { .. }
+            | ReplicaEffect::InProgress { .. }
             | ReplicaEffect::ChangedKeys { .. }
             | ReplicaEffect::Dropped { .. } => unreachable!("`route_replica` delivers responses"),
             ReplicaEffect::HintStored(key) => self.hint_stored(cx.now.instant, &key),

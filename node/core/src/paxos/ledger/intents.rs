@@ -98,7 +98,9 @@ impl Draft {
             }
             TransactionStep::Finish(attempt) => self.finish_record(idempotency_key, attempt),
             // The proposer serves these without a draft.
-            TransactionStep::ReadRecord | TransactionStep::Turn(_) => {}
+            TransactionStep::ReadRecord
+            | TransactionStep::ReadOutcome { .. }
+            | TransactionStep::Turn(_) => {}
         }
 
         // The record is in the same row as the anchor's intent, so that needs no round of its own.
@@ -107,7 +109,7 @@ impl Draft {
         {
             self.resolve(intent.version, commits);
         }
-        Ok(super::record_in(&self.state.ledger, idempotency_key))
+        Ok(StepResult::Record(self.record(idempotency_key).cloned()))
     }
 
     /// Checks that no intent holds off a write that is not part of a transaction.

@@ -9,6 +9,7 @@
 //! yet.
 
 use shoal_protocol::conditional::{IdempotencyKey, Stamp};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Ledger;
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 use shoal_protocol::transaction::{
@@ -17,12 +18,20 @@ use shoal_protocol::transaction::{
 
 use super::{Draft, PRESENT_MS, Unapplied};
 use crate::paxos::detached;
+use crate::paxos::queue::RecordRead;
 use crate::rules::Rule;
 
 /// Returns the result of a step that shows the record of a transaction.
-pub(in crate::paxos) fn record_in(ledger: &Ledger, key: IdempotencyKey) -> StepResult {
-    let record = ledger.records.iter().rfind(|record| record.idempotency_key == key);
-    StepResult::Record(record.map(|record| record.state.clone()))
+pub(in crate::paxos) fn record_in(
+    ledger: &Ledger,
+    read: RecordRead,
+) -> Result<StepResult, RequestError> {
+    let record =
+        ledger.records.iter().rfind(|record| record.idempotency_key == read.idempotency_key);
+    if record.zip(read.digest).is_some_and(|(record, digest)| record.digest != digest) {
+        return Err(RequestError::IdempotencyKeyReused);
+    }
+    Ok(StepResult::Record(record.map(|record| record.state.clone())))
 }
 
 pub(in crate::paxos) fn records_bytes(ledger: &Ledger) -> usize {

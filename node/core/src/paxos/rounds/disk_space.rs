@@ -9,7 +9,7 @@ use shoal_protocol::error::RequestError;
 use crate::paxos::queue::{KeyQueue, Waiter};
 use crate::paxos::{Proposer, ProposerContext};
 
-impl<T> Proposer<T> {
+impl<T: Clone> Proposer<T> {
     /// Ends the writes to a new key that may not create a row. This must happen before `Prepare`,
     /// because even a promise creates the row.
     pub(super) fn refuse_writes_without_space_for_row(

@@ -33,7 +33,7 @@ pub(super) struct KeptEpoch {
     pub(super) proposed_at: Instant,
 }
 
-impl<T> Proposer<T> {
+impl<T: Clone> Proposer<T> {
     /// Puts an accepted state into the cache, at the expense of `owner`'s share.
     pub(super) fn keep_epoch(&mut self, owner: Tenant, place: &Place, mut kept: KeptEpoch) {
         let state = &mut kept.state;

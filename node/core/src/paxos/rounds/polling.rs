@@ -25,7 +25,7 @@ use crate::paxos::{OutgoingVoteRequest, Proposer, ProposerContext, ProposerEffec
 use crate::quorum::VIEW_RETRY;
 use crate::rules::Rule;
 
-impl<T> Proposer<T> {
+impl<T: Clone> Proposer<T> {
     /// Begins a phase. `newest` is the latest state known so far, or for `Accept` the proposed one.
     pub(super) fn begin_poll(
         &mut self,
@@ -236,7 +236,7 @@ fn vote_request(poll: &Poll) -> VoteRequest {
 
 /// Returns how long a phase waits for its votes. The time grows with each failure, so that slow
 /// disks and links get through in the end.
-fn poll_timeout(failures_count: u32) -> Duration {
+pub(in crate::paxos) fn poll_timeout(failures_count: u32) -> Duration {
     Duration::from_millis(500 << failures_count.min(3))
 }
 

@@ -16,7 +16,7 @@ use crate::paxos::queue::KeyQueue;
 use crate::paxos::{Proposer, ProposerContext};
 use crate::rules::Rule;
 
-impl<T> Proposer<T> {
+impl<T: Clone> Proposer<T> {
     /// Begins a round for a batch without writes.
     pub(super) fn begin_read(&mut self, cx: &mut ProposerContext<'_, T>, queue: &mut KeyQueue<T>) {
         self.begin_poll(cx, queue, RoundPhase::Read, Versioned::default());

@@ -504,6 +504,11 @@ impl ListWalk {
         self.states.changed.extend(&self.states.blocked);
     }
 
+    /// Reads no further replica before `until`.
+    pub(super) fn postpone_hedge(&mut self, until: Instant) {
+        self.hedge_at = self.hedge_at.map(|at| at.max(until));
+    }
+
     /// Reads one more replica of each list that holds up the merge.
     fn hedge(&mut self, cluster: ClusterView<'_>, selection: &Selection) {
         if !self.is_grouped_by_node() {

@@ -102,6 +102,13 @@ impl Relays {
         region.is_some_and(|region| region.owners.iter().any(|owner| cluster.alive.contains(owner)))
     }
 
+    /// Waits for the relays that were asked at least until `until`.
+    pub(super) fn postpone_hedges(&mut self, until: Instant) {
+        for region in self.regions.iter_mut().filter(|region| !region.waiting.is_empty()) {
+            region.next_at = region.next_at.max(Some(until));
+        }
+    }
+
     pub(super) fn is_waiting(&self) -> bool {
         self.regions.iter().any(|region| !region.waiting.is_empty())
     }

@@ -135,6 +135,13 @@ impl Validators {
         }
     }
 
+    /// Waits for the current replica at least until `until`.
+    pub(crate) fn postpone_hedge(&mut self, until: Instant) {
+        if let ValidationState::Awaiting { hedge_at: Some(at), .. } = &mut self.state {
+            *at = until.max(*at);
+        }
+    }
+
     /// Stops waiting for the current replica, and remembers that it may still respond.
     pub(crate) fn mark_current_slow(&mut self) {
         if let Some(node) = self.current() {

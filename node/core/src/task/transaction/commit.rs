@@ -90,6 +90,8 @@ pub(crate) struct TwoPhaseCommit {
 #[derive(Debug)]
 enum CommitStage {
     New,
+    /// In the place of `New`, if no attempt may begin.
+    Shed,
     WaitingForTurn,
     /// With the pending attempt of another coordinator, and the time at which it is overdue.
     Beginning(Option<(AttemptId, Instant)>),
@@ -140,6 +142,11 @@ impl TwoPhaseCommit {
         })
     }
 
+    /// Lets the task only read the record, and follow it if it has an outcome.
+    pub(super) fn only_for_outcome(self) -> Self {
+        Self { stage: CommitStage::Shed, ..self }
+    }
+
     pub(super) fn key_hashes(&self) -> &[u64] {
         &self.queueing.key_hashes
     }
@@ -174,6 +181,11 @@ impl TwoPhaseCommit {
         }
         if let CommitStage::Beginning(awaited) = self.stage {
             return self.begin(cx, awaited);
+        }
+        if matches!(self.stage, CommitStage::Shed) {
+            let step = TransactionStep::ReadOutcome { digest: self.digest };
+            let overloaded = RequestError::overloaded(Resource::Requests);
+            return self.send_to_anchor(cx, step, CommitStage::Closing(overloaded));
         }
 
         // Wait while a backup has paused new transactions. It can end the pause early, so check

@@ -13,7 +13,7 @@ use shoal_protocol::client::{
 };
 
 use super::{CREATED, HttpCaller, Problem};
-use crate::connection::links::frame_limit;
+use crate::connection::frames::frame_limit;
 use crate::json::reports::{KeyspaceDocument, KeyspaceSettings};
 
 /// Returns the keyspace with this name.

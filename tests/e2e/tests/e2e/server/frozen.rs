@@ -107,7 +107,10 @@ impl Line {
             (FrameKind::Request, false) => again::<PeerCall>(body),
             (FrameKind::Response, false) => again::<PeerResponse>(body),
             (FrameKind::Goodbye, _) => again::<RequestError>(body),
-            (FrameKind::Gossip | FrameKind::Trace, _) => unreachable!("no MessagePack"),
+            (
+                FrameKind::Gossip | FrameKind::Trace | FrameKind::Progress | FrameKind::Receipt,
+                _,
+            ) => unreachable!("no MessagePack"),
         }
     }
 }

@@ -20,6 +20,7 @@ use shoal_storage::{StoreDone, StoreEffect, WalEffect};
 
 use super::Pair;
 use super::storage::StorageThread;
+use crate::cluster::faults::Bandwidth;
 
 /// A part of the hardware that does one thing at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,7 +94,10 @@ fn object_time(encoded: &Bytes) -> Duration {
 }
 
 /// Returns how long a storage thread takes to read or write so many bytes.
-pub(super) fn disk_time(thread: StorageThread, bytes: u64) -> Duration {
+pub(super) fn disk_time(thread: StorageThread, bytes: u64, limits: Bandwidth) -> Duration {
+    if let Some(bytes_per_s) = limits.disk.filter(|_| thread == StorageThread::Wal) {
+        return Duration::from_micros(bytes * 1_000_000 / bytes_per_s);
+    }
     let megabytes_per_s = match thread {
         StorageThread::Rows => 6,
         StorageThread::Wal => 8,
@@ -103,8 +107,9 @@ pub(super) fn disk_time(thread: StorageThread, bytes: u64) -> Duration {
 }
 
 /// Returns how long so many bytes occupy a link.
-pub(super) fn link_time(bytes: usize) -> Duration {
-    Duration::from_micros((bytes as u64).div_ceil(LINK_MEGABYTES_PER_S))
+pub(super) fn link_time(bytes: usize, limits: Bandwidth) -> Duration {
+    let bytes_per_s = limits.link.unwrap_or(LINK_MEGABYTES_PER_S * 1_000_000);
+    Duration::from_micros((bytes as u64 * 1_000_000).div_ceil(bytes_per_s))
 }
 
 const TICK: Duration = Duration::from_micros(1);

@@ -26,6 +26,7 @@ impl World {
             Act::Stop(pairs) => self.network.stop(&pairs),
             Act::Free(pairs) => self.network.free(&pairs),
             Act::SlowNode(node, factor) => self.network.slow_down(node, factor),
+            Act::Narrow(bandwidth) => self.devices.bandwidth = bandwidth,
             Act::Crash(node) => self.crash(node),
             Act::Wipe(node) => self.wipe(node),
             Act::Restore(node) => self.restore(node),
@@ -334,10 +335,15 @@ impl World {
         }
     }
 
+    /// Returns whether the time of a storage thread's work depends on its bytes.
+    fn is_disk_timed(&self, thread: StorageThread) -> bool {
+        self.is_timed || thread == StorageThread::Wal && self.devices.bandwidth.disk.is_some()
+    }
+
     fn plan_storage(&mut self, node: usize, after_us: (u64, u64), step: StorageStep) {
         let time = self.dice.micros(after_us).saturating_mul(self.hosts[node].slow_disk);
         let at = match step {
-            StorageStep::Work(thread) if self.is_timed => {
+            StorageStep::Work(thread) if self.is_disk_timed(thread) => {
                 self.occupy(Device::Disk(node, thread), Duration::ZERO)
             }
             _ => self.now,
@@ -391,12 +397,13 @@ impl World {
         let before = moved_bytes();
         let appended = batch.iter().map(appended_bytes).sum();
         let done = storage.engine.as_mut().map(|engine| engine.perform(batch)).unwrap_or_default();
-        let time = disk_time(
-            thread,
-            if thread == StorageThread::Wal { appended } else { moved_bytes() - before },
-        );
-        let end =
-            if self.is_timed { self.occupy(Device::Disk(node, thread), time) } else { self.now };
+        let bytes = if thread == StorageThread::Wal { appended } else { moved_bytes() - before };
+        let end = if self.is_disk_timed(thread) {
+            let time = disk_time(thread, bytes, self.devices.bandwidth);
+            self.occupy(Device::Disk(node, thread), time)
+        } else {
+            self.now
+        };
         if again {
             self.plan_storage(node, self.io_us(thread), StorageStep::Work(thread));
         }

@@ -305,7 +305,7 @@ impl World {
         self.check_sent_inside(&parcel);
         self.work.message(&parcel.bytes);
         let copies = if !once && self.network.duplicates(&mut self.dice) { 2 } else { 1 };
-        if self.is_timed {
+        if self.is_timed || self.devices.bandwidth.link.is_some() {
             self.transmit(parcel, stream, copies)
         } else {
             self.propagate(&parcel, copies)
@@ -427,6 +427,7 @@ impl World {
             | Mutant::ReadUnderAnyView
             | Mutant::WriteUnderAnyView
             | Mutant::LinksToBoth
+            | Mutant::NoProgressReports
             | Mutant::NothingOvertaken
             | Mutant::PutsConsumeEdits
             | Mutant::OutboxNotStored

@@ -26,6 +26,8 @@ pub(super) struct ActionSource {
     /// The greatest version of each key that a result has shown.
     seen: [Version; KEYS_COUNT],
     values_count: u64,
+    /// The bytes of text that each document has beside its number.
+    pub(super) padding_bytes: usize,
 }
 
 impl ActionList {
@@ -114,7 +116,13 @@ impl ActionSource {
     fn value(&mut self, key: usize) -> Value {
         self.values_count += 1;
         let number = self.values_count;
-        Value::json(if key <= FENCED { format!(r#"{{"n":{number}}}"#) } else { number.to_string() })
+        Value::json(if key > FENCED {
+            number.to_string()
+        } else if self.padding_bytes == 0 {
+            format!(r#"{{"n":{number}}}"#)
+        } else {
+            format!(r#"{{"n":{number},"text":"{}"}}"#, "x".repeat(self.padding_bytes))
+        })
     }
 
     /// Returns a condition that can fail in `percent` of all draws.

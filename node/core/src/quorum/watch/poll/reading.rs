@@ -124,6 +124,10 @@ impl ChangePoll {
     /// Fetches objects from further replicas, because no read has ended lately. The deadline of a
     /// round is too far to wait for.
     pub(super) fn hedge(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if let Some(until) = cx.in_progress_until {
+            cx.wake_at(until);
+            return Step::Pending;
+        }
         let now = cx.cluster.now.instant;
         if self.kind == PollKind::Round
             && self.reading.began.is_some_and(|(began, _)| began + READ_WITHIN <= now)

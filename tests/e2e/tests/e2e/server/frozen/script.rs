@@ -206,6 +206,8 @@ fn samples(nodes: Vec<Heard>) -> Vec<Line> {
             // If both nodes connect at once, the first hello and the first welcome can come from
             // the same one.
             FrameKind::Hello => true,
+            // These have no body, and depend on the speed of the machine.
+            FrameKind::Progress | FrameKind::Receipt => false,
             FrameKind::Welcome | FrameKind::Goodbye | FrameKind::Trace => {
                 seen.insert(format!("{:?}", heard.frame.kind))
             }
