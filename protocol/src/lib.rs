@@ -57,6 +57,8 @@ pub use self::placement::{layout, region};
 /// Objects, which [`crdt::object`] explains, and the types with which higher layers read them.
 pub mod object {
     pub use crate::access::trial::TrialWrite;
-    pub use crate::consistent::versioned::{LeaseTerms, Ledger, StoredResult, Versioned};
+    pub use crate::consistent::versioned::{
+        BaseValues, LeaseTerms, Ledger, StoredResult, Versioned,
+    };
     pub use crate::crdt::object::*;
 }

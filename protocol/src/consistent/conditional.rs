@@ -164,7 +164,31 @@ pub enum VoteRequest {
     Accept {
         /// Canonical bytes of the object, which names its ballot.
         object: Bytes,
+        /// A value that `object` lacks. A replica that lacks it, too, refuses with `Behind`.
+        omitted: Option<OmittedValue>,
     },
+}
+
+/// A large value that an accept leaves out, because the state before has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OmittedValue {
+    /// The ballot of that state.
+    pub base: Ballot,
+    /// Where the value is in that state.
+    pub from: ValueSlot,
+    /// Where it belongs in the new one.
+    pub to: ValueSlot,
+    /// Its size.
+    pub bytes_count: u32,
+}
+
+/// A place for a value in the state of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ValueSlot {
+    /// The value that reads show.
+    Key,
+    /// The value that a transaction has prepared.
+    Intent,
 }
 
 /// A replica's response to a `VoteRequest`. Everything in it is synced.

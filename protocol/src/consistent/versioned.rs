@@ -9,11 +9,13 @@
 //! Invariant: the two actors never end, so tombstone GC never changes such a row. It only removes a
 //! whole one (`purge`).
 
+mod omitted;
 mod purge;
 
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
+pub use self::omitted::BaseValues;
 use crate::causality::{Context, Dot};
 use crate::codec;
 use crate::conditional::{

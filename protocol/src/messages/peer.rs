@@ -351,7 +351,10 @@ impl ReplicaRequest {
                         + observed.as_deref().map_or(0, Context::weight),
                 )
             }
-            Self::Vote { request: VoteRequest::Accept { object }, .. } => Some(object.len()),
+            // With its omitted value, an accept takes the same stream as the one that brings it.
+            Self::Vote { request: VoteRequest::Accept { object, omitted }, .. } => {
+                Some(object.len() + omitted.map_or(0, |value| value.bytes_count as usize))
+            }
             Self::Propose(proposal) if proposal.write.is_some() => Some(proposal.written_bytes()),
             Self::Get { .. }
             | Self::Held { .. }

@@ -25,7 +25,7 @@ mod step_tests;
 use shoal_protocol::conditional::{
     Ballot, ConditionalWrite, Done, IdempotencyKey, Outcome, Stamp, Version,
 };
-use shoal_protocol::object::{LeaseTerms, StoredResult, Value, Versioned};
+use shoal_protocol::object::{BaseValues, LeaseTerms, StoredResult, Value, Versioned};
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 use shoal_protocol::transaction::IntentName;
 
@@ -49,6 +49,8 @@ pub struct StoredResultLimits {
 /// The next state of a key, while writes are applied to it.
 pub(super) struct Draft {
     state: Versioned,
+    /// Of the state as it was at first.
+    pub(super) base: BaseValues,
     /// The last ballot that was used.
     last: Ballot,
     wall: WallTime,
@@ -90,13 +92,14 @@ impl StoredResultLimits {
 
 impl Draft {
     /// Begins a state that follows `state`. Its versions and its ballot come after `after`.
-    pub(super) const fn new(
+    pub(super) fn new(
         state: Versioned,
         after: Ballot,
         wall: WallTime,
         limits: StoredResultLimits,
     ) -> Self {
-        Self { state, last: after, wall, limits, lifetimes: Lifetimes::NONE }
+        let base = BaseValues::of(&state);
+        Self { state, base, last: after, wall, limits, lifetimes: Lifetimes::NONE }
     }
 
     /// Deletes the value of a lease that was not renewed.

@@ -23,7 +23,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::{Change, ConditionalWrite, Epoch, IdempotencyKey, Proposal};
+use shoal_protocol::conditional::{
+    Change, ConditionalWrite, Epoch, IdempotencyKey, OmittedValue, Proposal,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Partition, RequestId, Tenant};
 use shoal_protocol::peer::PeerResponse;
@@ -63,6 +65,8 @@ pub(super) struct KeyQueue<T> {
     pub(super) promised: Epoch,
     /// The size of the value, as far as a round has seen it.
     pub(super) value_bytes: usize,
+    /// The value that the next accepts of the round leave out.
+    pub(super) omitted: Option<OmittedValue>,
     /// The time that most clocks had reached when the round looked whether the value has expired.
     /// Its reads are judged by the same time, however long the round takes.
     pub(super) reached: WallTime,
@@ -199,6 +203,7 @@ impl<T> KeyQueue<T> {
             exclusive_to: None,
             promised: Epoch(0),
             value_bytes: 0,
+            omitted: None,
             reached: WallTime(0),
             timer: None,
         }

@@ -188,7 +188,9 @@ impl<T: Clone> Proposer<T> {
 
     /// Phase 2: asks the acceptors to store the result of a draft.
     fn propose(&mut self, cx: &mut ProposerContext<'_, T>, queue: &mut KeyQueue<T>, draft: Draft) {
+        let base = draft.base.clone();
         let state = draft.finish();
+        queue.omitted = base.find_in(&state);
         self.shares.note_value(queue.payer(), value_bytes(&state));
         // Called for its side effect: if the state has a new lease, its age counts from now.
         self.caches.has_lease_ended(cx.cluster.now.instant, queue, &state);

@@ -13,7 +13,7 @@
 //! Source: docs/design/conditional-writes.md#rounds.
 
 use bytes::Bytes;
-use shoal_protocol::conditional::{Epoch, Standing, Vote, VoteRequest};
+use shoal_protocol::conditional::{Epoch, OmittedValue, Standing, Vote, VoteRequest};
 use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Calendar;
@@ -27,7 +27,7 @@ use crate::rules::Rule;
 /// must store first.
 ///
 /// # Errors
-/// `Malformed`: one of the objects does not decode.
+/// `Malformed`: one of the objects does not decode. `Behind`: the replica lacks an omitted value.
 pub fn vote(
     held: &Bytes,
     request: &VoteRequest,
@@ -62,7 +62,7 @@ pub fn vote(
             let bytes = promise.encode();
             (Vote { is_granted: true, standing, object: shown(*have) }, Some((promise, bytes)))
         }
-        VoteRequest::Accept { object: bytes } => {
+        VoteRequest::Accept { object: bytes, omitted } => {
             let object = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
             let standing = Standing::of(object.context());
             let is_outdated =
@@ -72,9 +72,22 @@ pub fn vote(
                 return Ok(refusal);
             }
 
-            (Vote { is_granted: true, standing, object: None }, Some((object, bytes.clone())))
+            let delta = match omitted {
+                Some(omitted) => restore(&object, *omitted, held)?,
+                None => (object, bytes.clone()),
+            };
+            (Vote { is_granted: true, standing, object: None }, Some(delta))
         }
     })
+}
+
+/// Returns the object of an accept with its omitted value, and its canonical bytes.
+fn restore(sent: &Object, omitted: OmittedValue, held: &Bytes) -> Result<(Object, Bytes), Refusal> {
+    let held = Object::decode_shared(held).map_err(|_| Refusal::Malformed)?;
+    let (sent, held) = Versioned::of(sent).zip(Versioned::of(&held)).ok_or(Refusal::Malformed)?;
+    let object = sent.restored(omitted, &held).ok_or(Refusal::Behind)?.object();
+    let bytes = object.encode();
+    Ok((object, bytes))
 }
 
 impl<T: Clone> Replica<T> {

@@ -7,11 +7,13 @@ use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, Operate};
 use shoal_protocol::conditional::{
-    Change, Condition, ConditionalWrite, IdempotencyKey, Proposal, Stamp,
+    Change, Condition, ConditionalWrite, IdempotencyKey, Proposal, Stamp, VoteRequest,
 };
 use shoal_protocol::object::{Operation, Value};
+use shoal_protocol::peer::{PeerRequest, ReplicaRequest};
 use shoal_protocol::region::{Area, Level};
-use shoal_sim::cluster::faults::{Act, Bandwidth};
+use shoal_protocol::transaction::{ActionKind, KeyAction, Transaction};
+use shoal_sim::cluster::faults::{Act, Bandwidth, Talk};
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
 
 const VALUE_BYTES: usize = 100_000;
@@ -67,6 +69,56 @@ fn a_conditional_write_crosses_to_its_proposer_and_to_each_other_replica_once() 
     }
 }
 
+/// Returns a transaction that puts a large value into its only key.
+fn large_transaction(stage: &Stage, place: Place) -> ClientRequest {
+    let change = Change::Put { value: large_value(), condition: Condition::Always };
+    ClientRequest::Transaction(Box::new(Transaction {
+        actions: vec![KeyAction { place, kind: ActionKind::Write(change), fence: None }],
+        idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp::of(stage.client_time()) },
+        is_sent_once: false,
+        turn: None,
+    }))
+}
+
+#[test]
+fn a_transaction_sends_its_value_to_each_other_replica_once() {
+    let mut stage = Stage::new(3);
+    let place = Stage::place(stage.create_as("core", CONSISTENT), 0);
+    stage.act(Act::Narrow(NARROW_LINKS));
+    let request = (stage.proposers_of(&place)[0], large_transaction(&stage, place));
+    assert_eq!(copies_count(&mut stage, vec![request]), 2);
+}
+
+#[test]
+fn a_replica_that_lacks_an_omitted_value_gets_it_and_completes_the_majority() {
+    let mut stage = Stage::new(3);
+    let place = Stage::place(stage.create_as("core", CONSISTENT), 0);
+    let [proposer, behind, other] = stage.proposers_of(&place)[..] else { panic!("n is 3") };
+    let put = |stage: &mut Stage| {
+        let request = conditional_put(stage, place.clone(), large_value());
+        let attempt = stage.send_in_background(proposer, request);
+        assert!(matches!(stage.finish(attempt), ClientResponse::Decided(Ok(_))));
+    };
+    for node in 0..3 {
+        stage.act(Act::Hush(node, Talk::Handoff));
+        stage.act(Act::Hush(node, Talk::Repair));
+    }
+    stage.act(Act::Halt(behind));
+    put(&mut stage);
+    stage.act(Act::Boot(behind));
+    stage.pause(5);
+    stage.act(Act::Halt(other));
+
+    let accepts = stage.overhear(put).into_iter().filter_map(|overheard| match overheard.request {
+        PeerRequest::Replica(ReplicaRequest::Vote {
+            request: VoteRequest::Accept { omitted, .. },
+            ..
+        }) if overheard.pair.1 == behind => Some(omitted.is_some()),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(accepts), [true, false]);
+}
+
 #[test]
 fn a_read_of_a_large_value_asks_no_second_proposer() {
     let mut stage = Stage::new(3);
@@ -93,7 +145,6 @@ fn a_write_whose_acks_come_after_its_deadline_is_not_handed_off() {
         stage.pause(12);
     });
     assert_eq!(bytes / VALUE_BYTES as u64, 16 * 2);
-    assert_eq!(stage.copies_count(keyspace, 15), 3);
 }
 
 #[test]

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use rand_core::Rng;
-use shoal_protocol::conditional::VoteRequest;
+use shoal_protocol::conditional::{OmittedValue, VoteRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::object::Versioned;
@@ -82,6 +82,10 @@ impl<T: Clone> Proposer<T> {
                 return self.retry(cx, queue, Duration::ZERO);
             }
             poll.count(from, *voted);
+        } else if response == PeerResponse::Refused(Refusal::Behind) {
+            // The replica has missed the state with the omitted value. Ask it again, with all.
+            queue.omitted = None;
+            poll.untried.push(from);
         } else if response == PeerResponse::Refused(Refusal::UnknownView) {
             cx.out.push(ProposerEffect::ExchangeMetadata { with: from });
         } else if let PeerResponse::Refused(Refusal::Request(
@@ -126,13 +130,16 @@ impl<T: Clone> Proposer<T> {
         queue: &mut KeyQueue<T>,
         is_hedge: bool,
     ) {
-        let KeyQueue { poll: Some(poll), place, partition, sponsor, .. } = queue else { return };
+        let KeyQueue { poll: Some(poll), place, partition, sponsor, omitted, .. } = queue else {
+            return;
+        };
         let tenant = *sponsor;
 
         // The state is encoded once, and only if a replica is asked.
         let mut shared_request = None;
         while let Some(to) = poll.next_replica(cx.cluster, is_hedge) {
-            let request = shared_request.get_or_insert_with(|| vote_request(poll)).clone();
+            let request =
+                shared_request.get_or_insert_with(|| vote_request(poll, *omitted)).clone();
             let request = ReplicaRequest::Vote { place: place.clone(), request };
 
             // A replica with too many requests in flight is left out. The others may be enough.
@@ -225,12 +232,18 @@ impl<T: Clone> Proposer<T> {
 
 /// Returns the request of a phase. With `have`, an acceptor leaves its state out of the response
 /// unless that is newer.
-fn vote_request(poll: &Poll) -> VoteRequest {
+fn vote_request(poll: &Poll, omitted: Option<OmittedValue>) -> VoteRequest {
     let have = poll.newest.ballot;
     match poll.phase {
         RoundPhase::Peek | RoundPhase::Read => VoteRequest::Read { have },
         RoundPhase::Prepare(epoch) => VoteRequest::Prepare { epoch, have },
-        RoundPhase::Accept => VoteRequest::Accept { object: poll.newest.object().encode() },
+        RoundPhase::Accept => {
+            let object = match omitted {
+                Some(omitted) => poll.newest.clone().without(omitted).object(),
+                None => poll.newest.object(),
+            };
+            VoteRequest::Accept { object: object.encode(), omitted }
+        }
     }
 }
 

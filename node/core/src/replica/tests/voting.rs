@@ -37,7 +37,7 @@ fn while_space_is_scarce_deletes_that_lengthen_their_rows_are_limited() {
             HOG,
             ReplicaRequest::Vote {
                 place: place(key),
-                request: VoteRequest::Accept { object: deleted.encode() },
+                request: VoteRequest::Accept { object: deleted.encode(), omitted: None },
             },
         );
         bench.complete(&live);
@@ -69,7 +69,10 @@ fn a_nearly_full_disk_lets_a_record_grow_only_if_it_is_open() {
         let object = state(2, RecordState::Finished(vec![ActionResult::default(); 1_000])).encode();
         bench.request(
             HOG,
-            ReplicaRequest::Vote { place: place(0), request: VoteRequest::Accept { object } },
+            ReplicaRequest::Vote {
+                place: place(0),
+                request: VoteRequest::Accept { object, omitted: None },
+            },
         );
         bench.complete(&state(1, before));
         assert_eq!(bench.responses(HOG) == [&PeerResponse::Refused(Refusal::Full)], is_refused);

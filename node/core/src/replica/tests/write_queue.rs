@@ -56,7 +56,7 @@ fn conditional(place: Place, bytes: usize) -> ReplicaRequest {
         Versioned { ballot: Ballot(Epoch(1).start().0 + 1), value, ..Versioned::default() }
             .object()
             .encode();
-    ReplicaRequest::Vote { place, request: VoteRequest::Accept { object } }
+    ReplicaRequest::Vote { place, request: VoteRequest::Accept { object, omitted: None } }
 }
 
 #[test]
