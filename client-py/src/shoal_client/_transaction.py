@@ -14,6 +14,7 @@ from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
+from ._admission import never_sent
 from ._atomic import with_atomic_paths
 from ._calls import Await, Call, hold
 from ._cluster.cluster import Cluster
@@ -347,7 +348,9 @@ def perform(
     # With a turn at a node, earlier commits of this client may be waiting there for it to end.
     ticket = None
     if not turn:
-        ticket = yield from cluster.admission.admit(paths, written, conflict)
+        # `conflict` would be a verdict on the caller's key, which may have committed already.
+        when_busy = never_sent if callers_key else conflict
+        ticket = yield from cluster.admission.admit(paths, written, when_busy)
         deadline = ticket.deadline
 
     try:

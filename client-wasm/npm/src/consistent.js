@@ -92,7 +92,8 @@ export class Nodes {
     const demand = {
       addresses: actions.map(({ at }) => at),
       written: actions.filter(isWrite).map(({ at }) => at),
-      whenBusy: conflict,
+      // `conflict` would be a verdict on the caller's key, which may have committed already.
+      whenBusy: body.idempotency_key ? undefined : conflict,
     };
     return this.#admission.run(demand, call, () => this.#sendActions(body, call));
   };
