@@ -107,6 +107,12 @@ impl Connect {
         self.apply_via(url)
     }
 
+    /// Returns the URL of `--url`, which another command in this shell would not find by itself.
+    pub(crate) fn url_option(&self) -> Option<&str> {
+        let inherited = std::env::var("SHOAL_URL").ok();
+        self.url.as_deref().filter(|url| inherited.as_deref() != Some(url))
+    }
+
     /// Whether `--via` was given.
     pub(crate) const fn has_via(&self) -> bool {
         self.via.is_some()

@@ -238,7 +238,9 @@ class Content:
 
     def _member(self, wanted: str, name: str, absent: Any) -> Any:
         if self.type not in (None, wanted):
-            raise ShoalError("wrong_type", f"this is a {self.type}, not a {wanted}")
+            advice = "; for a document, use `get_document`, `put_document` or `patch`"
+            detail = f"this is a {self.type}, not a {wanted}"
+            raise ShoalError("wrong_type", detail + advice if self.type == "map" else detail)
         return self.documents[0][name] if self.documents else absent
 
 

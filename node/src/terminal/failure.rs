@@ -172,7 +172,7 @@ impl From<shoal_client::Error> for Failure {
             ),
             "unknown_keyspace" => failure.hint("`shoal keyspace list` shows all keyspaces; with --dropped, those that `undrop` can bring back"),
             "wrong_type" if matches!(error, shoal_client::Error::File(_)) => failure.hint("`shoal file list` shows the ids"),
-"wrong_type" => failure.hint("`shoal del` removes what is there, of any type"),
+"wrong_type" => failure.hint("`shoal get` shows what is there; `shoal patch` changes the fields of a document"),
             _ => failure,
         }
     }

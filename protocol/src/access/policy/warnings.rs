@@ -95,7 +95,11 @@ impl Policy {
 
     fn risk_of_reads(&self, template: &Template) -> Option<&'static str> {
         if self.group_templates(true).any(|private| template.reads_all_of(private)) {
-            Some("also reads the data of private groups; name a collection beside them")
+            Some(if template.right.is_writing() {
+                "also reads and changes the data of private groups; name a collection beside them"
+            } else {
+                "also reads the data of private groups; name a collection beside them"
+            })
         } else if self.issuers.values().flatten().any(|private| template.exposes(private)) {
             Some("also reads the collections of other users, because `keys=` limits only writes")
         } else {

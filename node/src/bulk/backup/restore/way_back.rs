@@ -68,6 +68,10 @@ impl<'a> WayBack<'a> {
                 ));
             }
             self.store(Some(first.get_or_insert(saved)))?;
+        } else if !is_loss_accepted && !self.targets.is_empty() && first.is_none() {
+            note(format_args!(
+                "there is no present data to save; `shoal clear` undoes this restore"
+            ));
         }
 
         if let Some(first) = &first {
@@ -240,6 +244,9 @@ impl<'a> WayBack<'a> {
         }
         if args.below {
             command += " --below";
+        }
+        if let Some(url) = self.restore.connect.url_option() {
+            command += &format!(" --url {}", shell_word(url));
         }
         command + " --in-place"
     }

@@ -144,6 +144,36 @@ fn a_restore_that_cannot_save_the_present_data_changes_nothing() {
 }
 
 #[test]
+fn root_adds_no_backup_to_the_repository_of_another_user() {
+    if !tier::is_release() || !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let dev = Dev::start_one();
+    let backup = "backup create backup --keyspace docs";
+    run_all(&dev, &["put docs/c/k 1", "backup init backup", backup, "put docs/c/k 2"]);
+    std::os::unix::fs::chown(dev.place.path("backup"), Some(1_000), None).unwrap();
+
+    let refused = run(&dev, "restore backup --in-place");
+    assert!(refused.err.contains("run the restore as that user"), "{refused:?}");
+    assert_eq!(run(&dev, "get docs/c/k").ok(), "2\n");
+}
+
+#[test]
+fn the_command_that_undoes_a_restore_names_the_same_cluster() {
+    if !tier::is_release() {
+        return;
+    }
+    let dev = Dev::start_one();
+    run_all(
+        &dev,
+        &["put docs/c/k 1", "backup init backup", "backup create backup --keyspace docs"],
+    );
+    let url = run(&dev, "connect-info").ok();
+    let undo = way_back(run(&dev, &format!("--url {} restore backup --in-place", url.trim())));
+    assert!(undo.contains(&format!(" --url '{}'", url.trim())), "{undo}");
+}
+
+#[test]
 fn a_restore_that_is_killed_while_it_waits_for_a_backup_keeps_its_source() {
     if !tier::is_release() {
         return;
