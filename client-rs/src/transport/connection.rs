@@ -189,8 +189,8 @@ impl Connection {
         locked(&self.shared.state).waiting.len()
     }
 
-    /// Sends `call` and waits for the response. Notes in `attempt_state` when the request may reach the
-    /// node.
+    /// Sends `call` and waits for the response. Notes in `attempt_state` when the request may
+    /// reach the node.
     pub(crate) async fn call(
         &self,
         call: &ClientCall,

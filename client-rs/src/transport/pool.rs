@@ -194,9 +194,9 @@ impl Pool {
         Ok(connection)
     }
 
-    /// Sends a request to the node. Notes in `attempt_state` when the request may reach it. If the node
-    /// refuses the access token, it has done nothing; so if there can be a newer token, the request
-    /// is sent again with that.
+    /// Sends a request to the node. Notes in `attempt_state` when the request may reach it. If the
+    /// node refuses the access token, it has done nothing; so if there can be a newer token, the
+    /// request is sent again with that.
     pub(crate) async fn call(
         &self,
         target: &Target,

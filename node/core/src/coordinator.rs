@@ -433,7 +433,7 @@ impl<T: Copy> Coordinator<T> {
         let mut cx = OpContext {
             cluster,
             deadline: entry.deadline_at_replicas(),
-            in_progress_until: entry.in_progress_until(cluster.now.instant),
+            in_progress_until: entry.in_progress_until(cluster),
             hedge: &self.hedge,
             next_id: &mut self.next_id,
             requests: std::mem::take(&mut self.requests),

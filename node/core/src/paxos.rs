@@ -308,7 +308,7 @@ impl<T: Clone> Proposer<T> {
         };
         match waiter.turn_step() {
             None => {
-                if self.progress.is_held_up(now) {
+                if self.progress.holds_up(cx.cluster, self.queues.get(&place).map(Box::as_ref)) {
                     cx.out.extend(waiter.progress_report());
                 }
                 self.push(place, partition, waiter)

@@ -381,7 +381,7 @@ impl<T: Clone> Replica<T> {
             let ((_, lsn), ack) = due.remove_entry();
             self.respond_when_synced(lsn, ack, out);
         }
-        self.unsynced.report_slow_votes(now.instant, out);
+        self.unsynced.report_slow_votes(now.instant, &self.parked, out);
         self.end_watches(now.instant, out);
         self.wake_writes(now, out);
         self.wake_scheduled(now);

@@ -449,8 +449,8 @@ pub fn proposer_patience(farthest: Distance) -> Duration {
     Duration::from_millis(200) + 4 * farthest.round_trip()
 }
 
-/// Largest value in a consistent keyspace, in bytes. Every write, also a refused one, sends the
-/// value to all replicas.
+/// Largest value in a consistent keyspace, in bytes. Every write, also a refused one, makes all
+/// replicas store the value again.
 pub const VERSIONED_BYTES_MAX: usize = 1 << 20;
 /// The greatest version at which a key begins: the year 2223, and 10^15 below 2^53.
 const FIRST_VERSION_MAX: u64 = 8_000_000_000_000_000;

@@ -30,7 +30,7 @@ use shoal_protocol::time::{Day, WallTime};
 use shoal_protocol::transaction::ActionResult;
 use shoal_protocol::watch::{Changes, Watch};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use tokio::time::{Instant, advance, sleep};
+use tokio::time::{Instant, advance, interval};
 
 use crate::transport::{Dial, DialError, Dialing, Stream, locked};
 
@@ -546,9 +546,9 @@ async fn report_progress(
     let mut report = BytesMut::new();
     write_frame(&mut report, FrameKind::Progress, request, |_| ());
     let until = Instant::now() + time;
-    while Instant::now() < until {
+    let mut period = interval(PROGRESS_EVERY);
+    while period.tick().await < until {
         stream.write_all(&report).await.ok()?;
-        sleep(PROGRESS_EVERY).await;
     }
     Some(())
 }

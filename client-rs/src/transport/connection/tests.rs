@@ -227,6 +227,11 @@ async fn a_refused_hello_returns_the_error_and_an_invalid_one_fails() {
     assert!(matches!(Connection::open(stream, &hello()).await, Err(OpenError::Broken(_))));
 }
 
+/// Lets virtual time pass, which happens only once the connection has read all that was sent.
+async fn pass(time: Duration) {
+    assert!(timeout(time, std::future::pending::<()>()).await.is_err());
+}
+
 #[tokio::test(start_paused = true)]
 async fn requests_are_in_progress_from_the_one_on_that_takes_two_receipts() {
     let (connection, mut node, _) = connected().await;
@@ -239,7 +244,7 @@ async fn requests_are_in_progress_from_the_one_on_that_takes_two_receipts() {
         }
         for (named, expected) in [(1, [false; 3]), (2, [false; 3]), (2, [false, true, true])] {
             node.send(FrameKind::Receipt, named, &()).await;
-            sleep(RECEIPT_EVERY).await;
+            pass(RECEIPT_EVERY).await;
             assert_eq!(in_progress(), expected);
         }
         drop(node);
@@ -257,7 +262,7 @@ async fn a_request_is_in_progress_while_a_response_arrives_slowly() {
         write_frame(&mut frame, FrameKind::Response, request, |body| body.resize(1_000, 0));
         for (part, is_in_progress) in frame.chunks(100).zip([false, true]) {
             node.stream.write_all(part).await.unwrap();
-            sleep(2 * RECEIPT_EVERY).await;
+            pass(2 * RECEIPT_EVERY).await;
             assert_eq!(state.in_progress_until().is_some(), is_in_progress);
         }
         drop(node);

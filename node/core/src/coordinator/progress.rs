@@ -62,7 +62,14 @@ impl<T: Copy> Coordinator<T> {
 
 impl<T> RunningOp<T> {
     /// Returns until when the last report of progress lasts; `None` if it is over.
-    pub(super) fn in_progress_until(&self, now: Instant) -> Option<Instant> {
-        self.progress_at.map(|at| at + PROGRESS_LASTS).filter(|until| now < *until)
+    pub(super) fn in_progress_until(&self, cluster: ClusterView<'_>) -> Option<Instant> {
+        let reported_at = self.progress_at?;
+        // Once a proposal has arrived, its rounds over far links take a while to be reported.
+        let lasts = if let Op::Proposing(proposing) = &self.op {
+            PROGRESS_LASTS.max(proposing.patience(cluster))
+        } else {
+            PROGRESS_LASTS
+        };
+        Some(reported_at + lasts).filter(|until| cluster.now.instant < *until)
     }
 }

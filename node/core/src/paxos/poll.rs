@@ -39,6 +39,8 @@ pub(super) struct Poll {
     tally: Tally,
     /// Whether a replica has refused because its disk is nearly full.
     pub(super) is_full: bool,
+    /// Whether the coordinators were told that the phase is held up.
+    pub(super) is_reported: bool,
     pub(super) began: Instant,
     /// When to ask the remaining replicas, or, if there are none, to give up.
     pub(super) wake: Instant,
@@ -78,6 +80,7 @@ impl Poll {
             acks: WriteAcks::default(),
             tally: majorities(cluster, partition),
             is_full: false,
+            is_reported: false,
             began: cluster.now.instant,
             wake: cluster.now.instant,
         }

@@ -28,16 +28,37 @@ pub(super) struct RoundProgress {
 }
 
 impl RoundProgress {
-    /// Returns whether a round was held up lately. New requests will then be, too.
-    pub(super) fn is_held_up(&self, now: Instant) -> bool {
+    /// Returns whether a round was held up lately.
+    pub(super) fn was_held_up(&self, now: Instant) -> bool {
         self.told_at.is_some_and(|at| now < at + PROGRESS_LASTS)
     }
 
-    /// Returns whether a phase only waits for replicas that are at work.
+    /// Returns whether a new request will be held up, because a round was lately. `queue` is that
+    /// of its key, if there is one.
+    pub(super) fn holds_up<T>(
+        &self,
+        cluster: ClusterView<'_>,
+        queue: Option<&KeyQueue<T>>,
+    ) -> bool {
+        self.was_held_up(cluster.now.instant)
+            && queue.is_none_or(|queue| self.explains_wait(cluster, queue))
+    }
+
+    /// Returns whether a key waits only for replicas that are at work, or for a permit.
+    fn explains_wait<T>(&self, cluster: ClusterView<'_>, queue: &KeyQueue<T>) -> bool {
+        match &queue.poll {
+            Some(poll) => self.explains(cluster, poll),
+            None => queue.retries.failures_count == 0,
+        }
+    }
+
+    /// Returns whether a phase only waits for replicas that are at work. A read that can still ask
+    /// another replica must not wait for those.
     fn explains(&self, cluster: ClusterView<'_>, poll: &Poll) -> bool {
-        poll.can_be_won_with(cluster, |node| {
-            self.heard_at.get(node).is_some_and(|at| cluster.now.instant < *at + PROGRESS_LASTS)
-        })
+        poll.untried.is_empty()
+            && poll.can_be_won_with(cluster, |node| {
+                self.heard_at.get(node).is_some_and(|at| cluster.now.instant < *at + PROGRESS_LASTS)
+            })
     }
 }
 
@@ -59,10 +80,15 @@ impl<T: Clone> Proposer<T> {
             {
                 poll.wake = poll.wake.max(now + timeout);
                 is_held_up = poll.lasted(now) >= PROGRESS_EVERY / 2;
+                // The timers of its coordinators are short, so they get their first report at once.
+                if is_held_up && !std::mem::replace(&mut poll.is_reported, true) {
+                    cx.out.extend(queue.waiters().filter_map(Waiter::progress_report));
+                }
             }
         });
 
-        if is_held_up && self.progress.told_at.is_none_or(|at| at + PROGRESS_EVERY <= now) {
+        // Half the period, so that a report which comes a little early is not skipped.
+        if is_held_up && self.progress.told_at.is_none_or(|at| at + PROGRESS_EVERY / 2 <= now) {
             self.tell_coordinators(cx);
         }
     }
@@ -71,10 +97,8 @@ impl<T: Clone> Proposer<T> {
     /// permit.
     fn tell_coordinators(&mut self, cx: &mut ProposerContext<'_, T>) {
         self.progress.told_at = Some(cx.cluster.now.instant);
-        let is_held_up = |queue: &KeyQueue<T>| {
-            queue.poll.as_ref().is_none_or(|poll| self.progress.explains(cx.cluster, poll))
-        };
-        for (_, queue) in self.queues.select(|_, queue| is_held_up(queue)) {
+        let held_up = self.queues.select(|_, queue| self.progress.explains_wait(cx.cluster, queue));
+        for (_, queue) in held_up {
             cx.out.extend(queue.waiters().filter_map(Waiter::progress_report));
         }
     }

@@ -11,6 +11,8 @@
 //! Source: docs/design/conditional-writes.md#proposers.
 
 use bytes::Bytes;
+use std::time::Duration;
+
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{ClientResponse, Get, Got};
@@ -149,13 +151,18 @@ impl Proposing {
         cx.send_request(node, ReplicaRequest::Propose(self.proposal.clone()));
         // This node's own proposer needs no time limit, because it cannot die alone.
         if node != cx.cluster.me {
-            let mut patience = proposer_patience(cx.cluster.farthest(self.partition));
+            let mut patience = self.patience(cx.cluster);
             if self.waits_for_turn() {
                 patience += TURN_POLL;
             }
             cx.wake_at(cx.cluster.now.instant + patience);
         }
         Step::Pending
+    }
+
+    /// Returns how long a proposer may be silent.
+    pub(crate) fn patience(&self, cluster: ClusterView<'_>) -> Duration {
+        proposer_patience(cluster.farthest(self.partition))
     }
 
     /// Asks the next replica as well, unless a proposer is known to be at work.

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use shoal_protocol::frame::PROGRESS_EVERY;
 use shoal_protocol::id::{Lsn, Tenant};
+use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::{Instant, Now};
 use shoal_storage::{RowKey, slowdown};
 
@@ -111,8 +112,12 @@ impl<T> Unsynced<T> {
 
     /// Tells the proposers of votes that have waited for a while that the disk is at work. Their
     /// next attempt would only give it the same value to write again.
-    pub(crate) fn report_slow_votes(&mut self, now: Instant, out: &mut Vec<ReplicaEffect<T>>)
-    where
+    pub(crate) fn report_slow_votes(
+        &mut self,
+        now: Instant,
+        parked: &Parked<T>,
+        out: &mut Vec<ReplicaEffect<T>>,
+    ) where
         T: Clone,
     {
         let Some((_, slow_through)) = self.next_report.take_if(|(at, _)| *at <= now) else {
@@ -121,12 +126,21 @@ impl<T> Unsynced<T> {
         if now.since(self.progress_at) > SLOW_SYNC_MAX {
             return;
         }
+        // During a long sync, the newest votes will be slow, too.
+        let is_sync_long = now.since(self.progress_at) >= PROGRESS_EVERY / 2;
         for (lsn, response) in &self.responses {
             let ReplicaEffect::Voted { to, .. } = response else { continue };
-            if *lsn <= slow_through {
+            if is_sync_long || *lsn <= slow_through {
                 out.push(ReplicaEffect::InProgress { to: to.clone() });
             }
             self.next_report = Some((now + PROGRESS_EVERY, self.last));
+        }
+
+        // Votes that wait for their rows wait for the same disk.
+        if is_sync_long {
+            let requests = parked.by_key.values().flatten();
+            let votes = requests.filter(|it| matches!(it.request, ReplicaRequest::Vote { .. }));
+            out.extend(votes.map(|vote| ReplicaEffect::InProgress { to: vote.from.clone() }));
         }
     }
 

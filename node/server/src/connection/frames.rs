@@ -132,6 +132,7 @@ fn malformed(error: FrameError) -> LinkEnd {
     }
 }
 
+/// Returns the error for a frame that is too large.
 pub(crate) fn frame_limit(actual: u64, max: u32) -> RequestError {
     RequestError::Limit { limit: "frame".to_owned(), actual, max: max.into() }
 }

@@ -534,7 +534,6 @@ fn too_large(error: FrameTooLarge) -> LinkEnd {
     LinkEnd::Refused(frame_limit(error.bytes, PEER_FRAME_BYTES_MAX))
 }
 
-/// Returns the error for a frame that is too large.
 /// Longest time from the opening of a stream to the complete hello.
 pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
 /// How long a goodbye can take to reach the other end.

@@ -38,7 +38,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::load::{Load, RemoteKind};
-use super::receipts::{QueuedFrame, Undelivered};
+use super::receipts::{QueuedFrame, UndeliveredFrames};
 use crate::config::limits::LinkLimits;
 use crate::limits::time_shares::unless_stalled;
 
@@ -68,7 +68,7 @@ struct Inner {
     /// Frames for a node, which are written after `buffer`.
     backlog: LinkQueue<(BytesMut, Option<QueuedFrame>)>,
     /// The requests or responses for a node that have left the backlog, and have no receipt yet.
-    undelivered: Undelivered,
+    undelivered: UndeliveredFrames,
     /// Whether the other end is a client that wants reports of progress.
     wants_progress: bool,
     /// Bytes in all buffers, including the one that is being written.

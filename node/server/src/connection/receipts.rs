@@ -2,11 +2,12 @@
 //!
 //! QUIC does not say how much of a stream has been acknowledged. So the reader of a busy stream
 //! names the frame that it has reached (`ReceiptClock`), and the writer keeps a list of its frames
-//! since the last receipt (`Undelivered`).
+//! since the last receipt (`UndeliveredFrames`).
 //!
-//! A stream is *backed up* if one frame takes several receipts, or if frames arrive much later than
-//! the round trip explains. Only then are its frames reported as in progress. A node that is merely
-//! far or late has a long round trip, and a hung one sends no receipts.
+//! A stream is *backed up* if one frame takes several receipts, or if two receipts in a row name
+//! frames that arrive much later than the round trip explains. Only then are its frames reported as
+//! in progress. A node that is merely far or late has a long round trip, one that has paused reads
+//! its backlog at once, and a hung one sends no receipts.
 //!
 //! Source: docs/design/wire.md#narrow-links.
 
@@ -51,15 +52,17 @@ pub(super) struct QueuedFrame {
 
 /// The frames of one stream from the last receipt on, in the order in which they are written.
 #[derive(Debug, Default)]
-pub(super) struct Undelivered {
+pub(super) struct UndeliveredFrames {
     frames: VecDeque<QueuedFrame>,
     /// The frame that the last receipt has named.
     last_named: Option<RequestId>,
+    /// Whether that frame had waited.
+    had_waited: bool,
     /// When the frames were last reported, because the stream was backed up.
     reported_at: Option<Instant>,
 }
 
-impl Undelivered {
+impl UndeliveredFrames {
     pub(super) fn push(&mut self, frame: QueuedFrame) {
         self.frames.push_back(frame);
     }
@@ -75,7 +78,8 @@ impl Undelivered {
         let now = Instant::now();
         let is_still_arriving = self.last_named.replace(named) == Some(named);
         let has_waited = now - self.frames[0].queued_at > round_trip + WAIT_MIN;
-        let is_due = (is_still_arriving || has_waited)
+        let keeps_waiting = std::mem::replace(&mut self.had_waited, has_waited) && has_waited;
+        let is_due = (is_still_arriving || keeps_waiting)
             && self.reported_at.is_none_or(|at| now - at >= PROGRESS_EVERY);
         if is_due {
             self.reported_at = Some(now);
@@ -108,8 +112,8 @@ mod tests {
 
     const NEAR: Duration = Duration::from_millis(1);
 
-    fn three_frames() -> Undelivered {
-        let mut frames = Undelivered::default();
+    fn three_frames() -> UndeliveredFrames {
+        let mut frames = UndeliveredFrames::default();
         for request in (1..=3).map(RequestId) {
             frames.push(QueuedFrame { request, queued_at: Instant::now() });
         }
@@ -117,11 +121,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn frames_behind_one_that_has_waited_are_reported_but_not_at_each_receipt() {
+    async fn frames_behind_two_that_have_waited_are_reported_but_not_at_each_receipt() {
         let mut frames = three_frames();
-        assert!(!frames.on_receipt(RequestId(1), NEAR));
-
         advance(2 * WAIT_MIN).await;
+        assert!(!frames.on_receipt(RequestId(1), NEAR), "the node may only have paused");
         assert!(!frames.on_receipt(RequestId(9), NEAR), "it is for another stream");
         assert!(frames.on_receipt(RequestId(2), NEAR) && frames.is_backed_up());
         assert_eq!(Vec::from_iter(frames.requests()), [RequestId(2), RequestId(3)]);

@@ -20,7 +20,7 @@ use shoal_protocol::transaction::{TurnCommand, TurnId, TurnRequest};
 
 use super::dice::Dice;
 use super::faults::{Act, Bandwidth, DiskAct};
-use super::narrow::NarrowHardware;
+use super::narrow::{NarrowHardware, ROOMY_BUDGET_BYTES, is_narrow};
 use super::regions::MARKER;
 use super::rot::HEAL_MAX;
 use super::scenario::{COLLECTION, Scenario};
@@ -75,6 +75,8 @@ impl Scenario {
         if scenario.rots {
             // Bits flip only in the rows file, so the memtables must be small enough to be flushed.
             scenario.storage.budget_bytes = 8 << 10;
+        } else if is_narrow(seed) && seed.is_multiple_of(2) {
+            scenario.storage.budget_bytes = ROOMY_BUDGET_BYTES;
         }
         scenario.limits = Limits::default();
         scenario.steps = options.steps.unwrap_or(CALLS_COUNT);
@@ -107,7 +109,7 @@ impl Sim {
             }
         });
         let narrow =
-            (self.scenario.seed % 3 == 2).then(|| NarrowHardware::draw(&mut self.world.dice));
+            is_narrow(self.scenario.seed).then(|| NarrowHardware::draw(&mut self.world.dice));
         if let Some(hardware) = narrow {
             self.world.count("fault narrow bandwidth");
             self.world.act(Act::Narrow(hardware.bandwidth));

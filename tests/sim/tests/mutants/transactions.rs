@@ -36,7 +36,7 @@ fn a_lost_write_a_second_outcome_and_a_left_intent_are_seen() {
 fn a_value_that_a_timer_sends_again_on_a_narrow_link_is_seen() {
     let mutant = Mutant::NoProgressReports;
     let options = Options { transactions: true, mutant: Some(mutant), ..Options::default() };
-    crate::search(mutant, 30, |seed| {
+    crate::search(mutant, 60, |seed| {
         run(seed, options).findings.iter().any(|finding| finding.contains("again"))
     });
 }

@@ -149,8 +149,8 @@ impl Shedding {
         Some(Permit { is_counted: true, ..permit })
     }
 
-    /// Frees the place of a request that waits for its turn. However that wait ends, it counts as
-    /// neither a timeout nor a response.
+    /// Frees the place of a request that waits for its turn. If its client leaves meanwhile, that
+    /// is no timeout.
     pub(crate) fn suspend(&mut self, now: Instant, permit: &mut Permit) {
         let key = (permit.tenant.credential, permit.class);
         if std::mem::take(&mut permit.is_counted)

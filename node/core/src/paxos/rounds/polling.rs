@@ -195,8 +195,12 @@ impl<T: Clone> Proposer<T> {
         let Some(poll) = queue.poll.take() else { return };
 
         // The pause doubles with each failure. It must be able to outlast the two round trips that
-        // the competing proposer needs.
-        let pause_max = PAUSE_MAX + 2 * cx.cluster.farthest(queue.partition).round_trip();
+        // the competing proposer needs. On a narrow link, each takes as long as this phase did.
+        let mut round_trip = cx.cluster.farthest(queue.partition).round_trip();
+        if self.progress.was_held_up(now) {
+            round_trip = round_trip.max(poll.lasted(now));
+        }
+        let pause_max = PAUSE_MAX + 2 * round_trip;
         let factor: u32 = 1 << queue.retries.failures_count.min(7);
         let mean_pause = (poll.lasted(now).max(PAUSE_MIN) * factor).min(pause_max);
         let percent = 50 + u32::try_from(self.rng.next_u64() % 100).unwrap_or(0);

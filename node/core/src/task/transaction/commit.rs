@@ -236,6 +236,11 @@ impl TwoPhaseCommit {
             (CommitStage::Beginning(_), Err(RequestError::Conflict)) => self.refuse(cx, Vec::new()),
             (CommitStage::Reading(results), Ok(())) => Some(Ok(Ok(results))),
             (CommitStage::Closing(error), Err(_)) if is_lasting(&error) => self.fail(cx, error),
+            // Write rules can allow the actions of a shed transaction, and not this read.
+            (
+                CommitStage::Closing(error @ RequestError::Overloaded { .. }),
+                Err(RequestError::Forbidden { .. }),
+            ) => self.fail(cx, error),
             (stage, ended) => match ended.and_then(|()| record_in(response)) {
                 Ok(record) => self.follow_record(cx, stage, record),
                 Err(error) => self.fail(cx, error),

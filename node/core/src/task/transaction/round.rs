@@ -122,15 +122,15 @@ impl StepRound {
     }
 }
 
-/// Returns the call for a step. Only `Begin` and `Prepare` need the client's rights: a transaction
-/// must end even if they are revoked.
+/// Returns the call for a step. Only `Begin`, `Prepare` and `ReadOutcome` need the client's rights:
+/// a transaction must end even if they are revoked.
 pub(super) fn step_call(
     cx: &TaskContext<'_>,
     place: &Place,
     idempotency_key: IdempotencyKey,
     step: TransactionStep,
 ) -> Call {
-    let sender = if step.action().is_some() {
+    let sender = if step.action().is_some() || matches!(step, TransactionStep::ReadOutcome { .. }) {
         cx.client.clone()
     } else {
         Call::of_node(cx.client.account.clone(), cx.client.deadline)

@@ -67,7 +67,7 @@ impl Stream {
         let has_waited = self
             .parcels
             .front()
-            .is_some_and(|first| now.since(first.queued_at) > 2 * RECEIPT_EVERY);
+            .is_some_and(|first| now.since(first.queued_at) > 3 * RECEIPT_EVERY);
         let is_due = self.reported_at.is_none_or(|at| now.since(at) >= PROGRESS_EVERY);
         if !has_waited || !is_due || self.id.1 == LinkStream::Watches {
             return Vec::new();

@@ -78,6 +78,7 @@ fn a_repetition_gets_its_outcome_during_an_overload_but_begins_no_attempt() {
         (record(finished), "superseded"),
         (record(RecordState::Refused(Vec::new())), "conflict"),
         (failure(RequestError::IdempotencyKeyReused), "idempotency_key_reused"),
+        (failure(RequestError::Forbidden { grant: String::new() }), "overloaded"),
         (record(OF_RIVAL), "overloaded"),
         (record(None), "overloaded"),
     ] {
