@@ -8,6 +8,7 @@ import json
 import os
 import pathlib
 import subprocess
+import tempfile
 import time
 import unittest
 from hashlib import sha256
@@ -65,6 +66,22 @@ class FilesTest(unittest.TestCase):
         self.assertRaises(BrokenPipeError, files.put, Pipe(bytes(CHUNK + 1)))
         self.assertRaisesRegex(ShoalError, "bad_request", files.put, "text")
         self.assertEqual(self.keys("files/sizes"), [])
+
+    def test_what_is_too_large_is_refused_before_it_is_uploaded(self) -> None:
+        no_upload = mock.patch.object(FileKeys, "create", side_effect=AssertionError)
+        with tempfile.TemporaryFile() as huge, no_upload:
+            huge.truncate(5 << 30)
+            with self.assertRaisesRegex(ShoalError, "limit `file`"):
+                self.shoal.files("files/huge").put(huge)
+            self.assertEqual(huge.tell(), 0)
+
+        # A node would name the limit `frame`. The key takes its next write as usual.
+        with self.assertRaisesRegex(ShoalError, "limit `value`"):
+            self.shoal.put("files/huge/value", bytes(3 << 20))
+        with self.assertRaisesRegex(ShoalError, "limit `value`"):
+            self.shoal.patch("files/huge/value", {"text": "x" * (3 << 20)})
+        self.shoal.patch("files/huge/value", {"text": "x"})
+        self.assertEqual(self.keys("files/huge"), ["value"])
 
     def test_a_range_reads_only_its_chunks_and_verifies_all_their_bytes(self) -> None:
         files = self.shoal.files("files/ranged")

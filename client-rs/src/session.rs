@@ -192,13 +192,13 @@ pub enum BindError {
     /// patch with an unknown outcome or in another region. Use a new session.
     #[error("the session has ended; open a new one")]
     SessionOver,
-    /// The operation is invalid: it cannot be encoded, or overflows the running total.
+    /// The operation is invalid: it overflows the running total.
     #[error("{reason}")]
     Invalid {
         /// Description of the problem.
         reason: String,
     },
-    /// The keyspace does not take the operation.
+    /// The keyspace does not take the operation, or it cannot be encoded.
     #[error(transparent)]
     Refused(RequestError),
 }
@@ -267,7 +267,7 @@ impl Session {
         let prev = self.chain.prev(place, self.last_dot + 1);
         let mint = Mint { dot, prev, hlc, total: None };
         let delta = object::bind_with_totals(&operation, &mint, &observed.object, &counters.totals)
-            .map_err(|error| BindError::Invalid { reason: error.to_string() })?;
+            .map_err(|error| BindError::Refused(error.into()))?;
 
         // Nothing can fail from here on, so only now does the session change.
         self.last_dot = dot.n;

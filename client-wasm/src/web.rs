@@ -15,9 +15,12 @@ use bytes::Bytes;
 use js_sys::{Array, Math, Uint8Array};
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::frame::CLIENT_FRAME_BYTES_MAX;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{
-    Conflict, ContentType, DEPTH_MAX, Element, Object, Operation, OperationKind, Patch, Value,
+    Conflict, ContentType, DEPTH_MAX, Element, Limits, Object, Operation, OperationKind, Patch,
+    Value,
 };
 use shoal_protocol::region::Level;
 use shoal_protocol::time::{Instant, Now, WallTime};
@@ -478,14 +481,31 @@ fn patch(given: &Array, is_whole: bool) -> Result<Operation, JsValue> {
         ));
     }
     let patch = Patch::with_expiries(&parts, is_whole);
-    patch.map(Operation::Patch).map_err(|error| failed("bad_request", &error.to_string()))
+    patch.map(Operation::Patch).map_err(|error| refused(&error.into()))
+}
+
+fn refused(error: &RequestError) -> JsValue {
+    failed(error.code(), &error.to_string())
 }
 
 /// Reads an operation from its name, the form of its argument, the argument, and the expiry at
 /// index 4.
 fn single(change: &Array, is_lww: bool) -> Result<Operation, JsValue> {
     let [what, form] = texts(change);
-    let mut operation = operation(&what, &form, change.get(2), is_lww)
+    let given = change.get(2);
+
+    // The memory of WebAssembly never shrinks, so a huge value must not be copied into it. Strings
+    // and bytes have a `length` as arrays do.
+    if given.is_string() || form == "binary" {
+        let actual = given.unchecked_ref::<Array>().length();
+        if actual > CLIENT_FRAME_BYTES_MAX {
+            let max = Limits::default().value_bytes_max as u64;
+            let limit = "value".into();
+            return Err(refused(&RequestError::Limit { limit, actual: actual.into(), max }));
+        }
+    }
+
+    let mut operation = operation(&what, &form, given, is_lww)
         .ok_or_else(|| failed("bad_request", &format!("invalid operation `{what}`")))?;
     operation.expire_by_default(change.get(4).as_f64().map(|at| WallTime(at as u64)));
     Ok(operation)

@@ -85,14 +85,15 @@ class FileMethods:
             raise ShoalError(
                 "bad_request", "`name` must be a text of at most 1,024 bytes, and `type` one of 256"
             )
+        _check_size(_known_size(data))
         source = io.BytesIO(data) if isinstance(data, (bytes, bytearray, memoryview)) else data
         keys, stem, size = self._keys, _checked_prefix(prefix) + secrets.token_hex(16), 0
         upload = f"{(yield from keys.now_ms()):012x}{secrets.token_hex(4)}"
         hashes: list[str] = []
         try:
             while chunk := _read_chunk(source):
-                if (size := size + len(chunk)) > FILE_BYTES_MAX:
-                    raise ShoalError("limit", "a file can have at most 1 GiB")
+                size += len(chunk)
+                _check_size(size)
                 yield from keys.create(f"{stem}~{upload}~{len(hashes):04x}", chunk)
                 hashes.append(sha256(chunk).hexdigest())
 
@@ -405,6 +406,24 @@ class FileKeys:
             verb, f"data/{self._address(key)}", parameters, may_hedge=verb == "GET", **content
         )
         return self.cluster.request(request, self.cluster.deadline(), dict)
+
+
+def _check_size(size: int) -> None:
+    if size > FILE_BYTES_MAX:
+        raise ShoalError("limit", "limit `file` exceeded: a file can have at most 1 GiB")
+
+
+def _known_size(data: bytes | bytearray | memoryview | IO[bytes]) -> int:
+    """Returns how many bytes are left to read; 0 if only reading would tell."""
+    if isinstance(data, (bytes, bytearray, memoryview)):
+        return memoryview(data).nbytes
+    # Other sources can seek by reading, as a compressed file does.
+    if isinstance(getattr(data, "raw", data), (io.FileIO, io.BytesIO)) and data.seekable():
+        position = data.tell()
+        end = data.seek(0, io.SEEK_END)
+        data.seek(position)
+        return end - position
+    return 0
 
 
 def _read_chunk(source: IO[bytes]) -> bytes:

@@ -415,6 +415,10 @@ impl Batch {
             }
             bytes += its_bytes;
             let Some(intent) = self.items[*at].intent() else { continue };
+            if let Err(error) = super::operate::check_size(intent.operation) {
+                verdicts[*at] = Some(Err(error));
+                continue;
+            }
             match session.try_bind(
                 &engine.clock,
                 &intent,

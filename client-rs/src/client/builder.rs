@@ -1,5 +1,6 @@
 //! Settings of a client.
 
+use std::io::Read;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -267,15 +268,23 @@ impl Builder {
 }
 
 #[expect(
-    clippy::disallowed_methods,
+    clippy::disallowed_types,
     reason = "the client's one reading of a file: the access token its user named"
 )]
 fn token_in(file: &Path) -> Result<String, String> {
     let wrong = |reason: &str| format!("SHOAL_TOKEN_FILE: {reason}");
-    let bytes = std::fs::read(file).map_err(|error| wrong(&error.to_string()))?;
+    let mut bytes = Vec::new();
+    std::fs::File::open(file)
+        .and_then(|file| file.take(TOKEN_FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| wrong(&error.to_string()))?;
+    if bytes.len() as u64 > TOKEN_FILE_BYTES_MAX {
+        return Err(wrong("limit `settings_file` exceeded: the file is too large for a token"));
+    }
     Ok(String::from_utf8(bytes).map_err(|_| wrong("the file is not UTF-8 text"))?.trim().to_owned())
 }
 
+/// As for the files of settings that a node reads.
+const TOKEN_FILE_BYTES_MAX: u64 = 512 << 10;
 /// Guess: longer than a node takes to notice that another one is gone. With less, requests fail
 /// that a failover would have saved. With more, callers wait longer for the error of an outage.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);

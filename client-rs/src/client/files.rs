@@ -21,12 +21,13 @@ use futures_core::Stream;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use shoal_protocol::client::QuorumMode;
+use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Value, View};
 use shoal_protocol::region::Level;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tracing::{Instrument, Span};
 
-use self::format::{CHUNK_BYTES, FileKey, Manifest, SPARED_HOURS};
+use self::format::{CHUNK_BYTES, FILE_BYTES_MAX, FileKey, Manifest, SPARED_HOURS};
 use self::walk::{StemKeys, Walk};
 use super::{Client, Collection, Key, spans};
 use crate::error::{Error, FileError};
@@ -163,7 +164,22 @@ impl Files {
     /// `limit` above 1 GiB; `bad_request` in a keyspace that cannot hold files. See [`Error`] for
     /// others. After an error, the client tries to delete what it has sent.
     pub async fn put(&self, file: NewFile, content: impl Into<Bytes>) -> Result<FileInfo, Error> {
-        self.put_stream(file, stream::iter([Ok::<_, Infallible>(content.into())])).await
+        let content = content.into();
+        Self::check_size(content.len() as u64)?;
+        self.put_stream(file, stream::iter([Ok::<_, Infallible>(content)])).await
+    }
+
+    /// Checks the size of a file. A stream or a reader does not tell its length, and fails only
+    /// after 1 GiB is uploaded, so call this first where the length is known.
+    ///
+    /// # Errors
+    /// `limit` above 1 GiB.
+    pub fn check_size(bytes: u64) -> Result<(), Error> {
+        if bytes > FILE_BYTES_MAX {
+            let limit = "file".into();
+            return Err(RequestError::Limit { limit, actual: bytes, max: FILE_BYTES_MAX }.into());
+        }
+        Ok(())
     }
 
     /// Stores a new file from a stream, such as the body of a request, with one chunk in memory at

@@ -15,7 +15,8 @@ use shoal_protocol::client::{
 };
 use shoal_protocol::conditional::Version;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::{LeaseTerms, Object, Operation, SeenTotals, Versioned};
+use shoal_protocol::frame::CLIENT_FRAME_BYTES_MAX;
+use shoal_protocol::object::{LeaseTerms, Limits, Object, Operation, SeenTotals, Versioned};
 use shoal_protocol::region::Level;
 use shoal_protocol::time::Instant;
 use tracing::Instrument;
@@ -63,6 +64,21 @@ impl Options {
 pub(super) struct Read {
     pub(super) got: Got,
     pub(super) object: Object,
+}
+
+/// Refuses an operation that fits into no message, before it is copied. The client does not know
+/// the settings of the nodes, so the error names the default limit.
+pub(super) fn check_size(operation: &Operation) -> Result<(), Error> {
+    let bytes = operation.bytes_count();
+    if bytes <= CLIENT_FRAME_BYTES_MAX as usize {
+        return Ok(());
+    }
+    let (limit, max) = if matches!(operation, Operation::Patch(_)) {
+        ("object", Limits::default().object_bytes_max)
+    } else {
+        ("value", Limits::default().value_bytes_max)
+    };
+    Err(RequestError::Limit { limit: limit.into(), actual: bytes as u64, max: max as u64 }.into())
 }
 
 impl Engine {
@@ -119,6 +135,7 @@ impl Engine {
         operation: &Operation,
         observed: &Observed,
     ) -> Result<Written, Error> {
+        check_size(operation)?;
         let deadline = self.deadline(key.options.deadline);
         self.refresh_routes(key.info.spec.class);
         self.reconnect_lost();
@@ -140,6 +157,7 @@ impl Engine {
         key: &Key,
         operation: &Operation,
     ) -> Result<Written, Error> {
+        check_size(operation)?;
         let request = operate(&key.intent(operation, &Observed::default()));
         self.send_sessionless(key, request, self.deadline(key.options.deadline)).await
     }

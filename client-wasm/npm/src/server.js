@@ -29,6 +29,7 @@ import {
 import { Keys } from './server/keys.js';
 import { OwnWrites } from './server/own-writes.js';
 import { Queries } from './server/queries.js';
+import { checkStream } from './server/sizes.js';
 import { ServerTransport } from './server/transport.js';
 import { watch } from './server/watch.js';
 import { stringify } from './values/json.js';
@@ -266,7 +267,7 @@ export class Client extends Queries {
   }
 
   files(path) {
-    return new Files(this.#transport, path, this.#keys.own);
+    return new Files(this.#transport, path, this.#keys.own, checkStream);
   }
 
   #sender(options) {

@@ -92,7 +92,8 @@ test('a document is read as it was written, and what is not JSON is refused', as
   ]) {
     assert.throws(() => here.update(id, wrong), { code: 'bad_request' });
   }
-  await assert.rejects(here.update(id, { ...Array(257).fill(1) }), { code: 'bad_request' });
+  await assert.rejects(here.update(id, { ...Array(257).fill(1) }), { code: 'limit' });
+  await assert.rejects(here.update(id, { a: 'x'.repeat(17 << 20) }), { message: /limit `value`/ });
   await ada.collection(here.path).register('plain').put({ a: 1, id: 'forged' });
   await assert.rejects(here.update('plain', { a: 2 }), { code: 'wrong_type' });
   assert.deepEqual(here.live().value, [value, { id: 'plain', a: 1 }]);

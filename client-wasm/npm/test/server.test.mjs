@@ -5,8 +5,10 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { X509Certificate } from 'node:crypto';
 import { once } from 'node:events';
-import { readFileSync } from 'node:fs';
+import { createReadStream, readFileSync } from 'node:fs';
+import { mkdtemp, rm, truncate, writeFile } from 'node:fs/promises';
 import { createServer } from 'node:https';
+import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { connect as connectTls } from 'node:tls';
@@ -297,4 +299,28 @@ test('`after: null` requires that a consistent key is still absent', async (t) =
   ];
   for (const write of lateWrites) await assert.rejects(write, { code: 'exists' }, `${write}`);
   assert.deepEqual((await shoal.getDocument(at)).value, { guest: 'Ada' });
+});
+
+test('what is too large is refused before it is uploaded', async (t) => {
+  const directory = await mkdtemp(join(tmpdir(), 'shoal-'));
+  t.after(() => rm(directory, { recursive: true }));
+  const path = join(directory, 'huge');
+  await writeFile(path, '');
+  await truncate(path, 5 * 2 ** 30);
+
+  const small = (url, options) => {
+    assert.ok((options.body?.length ?? 0) < 1000, 'the content was uploaded');
+    return fetch(url, options);
+  };
+  const shoal = connect(t, { fetch: small });
+  const files = shoal.files('docs/huge');
+  await assert.rejects(files.put(createReadStream(path)), { code: 'limit', message: /`file`/ });
+  assert.equal((await files.put(createReadStream(path, { start: 1, end: 3 }))).size, 3);
+
+  const refusal = { code: 'limit', message: /`value`/ };
+  await assert.rejects(shoal.put('docs/large/1', new Uint8Array(3 << 20)), refusal);
+  await assert.rejects(shoal.putDocument('docs/large/1', { text: 'x'.repeat(3 << 20) }), refusal);
+  await shoal.putDocument('docs/large/1', { text: 'x' });
+  const put = { at: 'core/large/1', put: 'x'.repeat(9 << 20) };
+  await assert.rejects(shoal.commit([put]), { code: 'limit', message: /`transaction_bytes`/ });
 });

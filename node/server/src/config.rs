@@ -28,7 +28,7 @@ use self::traces::{TraceConfig, TraceSettings};
 use crate::auth::origins::is_origin;
 use crate::auth::secret::{ClusterSecrets, node_id};
 use crate::auth::{AccessConfig, Auth};
-use crate::os::{disk, memory, private_files};
+use crate::os::{bounded, disk, memory, private_files};
 use crate::tls::https_certificate::HttpsFiles;
 use crate::tls::{CertificateFiles, NodeIdentity, TlsError};
 use shoal_core::cluster::metadata::JoinMode;
@@ -431,12 +431,27 @@ impl ServerConfig {
 }
 
 fn read(path: &Path) -> Result<String, ConfigError> {
-    let bytes =
-        std::fs::read(path).map_err(|error| ConfigError::File { path: path.to_owned(), error })?;
+    let bytes = bounded::read_settings(path)
+        .map_err(|error| ConfigError::File { path: path.to_owned(), error })?;
     String::from_utf8(bytes).map_err(|_| ConfigError::Toml {
         path: path.to_owned(),
         reason: "not UTF-8 text".to_owned(),
     })
+}
+
+/// Describes a mistake in a text of TOML. The parser quotes its whole line, and can quote a value,
+/// so a long description is cut down to the place and the beginning of the reason.
+#[must_use]
+pub fn describe_toml(error: &toml::de::Error) -> String {
+    const BYTES_MAX: usize = 1 << 10;
+    let whole = error.to_string();
+    if whole.len() <= 4 * BYTES_MAX {
+        return whole;
+    }
+    let place = whole.lines().next().unwrap_or_default();
+    let mut short = format!("{place}: {}", error.message());
+    short.truncate(short.floor_char_boundary(BYTES_MAX));
+    short
 }
 
 /// Whether the text is a `host:port` with a port other than 0 and a host no longer than a DNS name

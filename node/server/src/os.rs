@@ -1,5 +1,6 @@
 //! The operating system: files, storage threads, clocks, and the resource limits of the process.
 
+pub mod bounded;
 pub mod clock;
 pub mod disk;
 pub(crate) mod memory;

@@ -3,6 +3,7 @@
 //! `check` connects with the token, so the verdict on it is that of a node. The verdict on an
 //! address comes from the code that nodes use.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,10 +14,12 @@ use shoal_protocol::policy::{
     AccessCheck, ExplainedVerdict, PUBLIC_ROLE, Policy, PolicyError, PolicyFile, UserId,
 };
 use shoal_server::auth::jwks;
+use shoal_server::config::describe_toml;
+use shoal_server::os::bounded;
 
 use crate::connection::Connect;
-use crate::terminal::failure::{CONFIG, Failure};
-use crate::terminal::output::{Output, note};
+use crate::terminal::failure::{CONFIG, Failure, LIMIT};
+use crate::terminal::output::{Output, excerpt, note};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -103,11 +106,21 @@ pub(crate) async fn run(
 /// Reads a policy file, and checks that it can be applied.
 pub(crate) fn read(path: &Path) -> Result<Policy, Failure> {
     let invalid = |error: &dyn std::error::Error| {
-        Failure::new(CONFIG, format!("{}: {error}", path.display()))
+        let reason = excerpt(&error.to_string(), REASON_CHARS_MAX);
+        Failure::new(CONFIG, format!("{}: {reason}", path.display()))
     };
-    let text = std::fs::read_to_string(path).map_err(|error| Failure::file(path, &error))?;
-    let policy = Policy::new(toml::from_str(&text).map_err(|error| invalid(&error))?)
-        .map_err(|error| invalid(&error))?;
+    let bytes = bounded::read_settings(path).map_err(|error| {
+        if error.kind() == ErrorKind::FileTooLarge {
+            Failure::new(LIMIT, format!("limit `policy` exceeded: {}: {TOO_LARGE}", path.display()))
+        } else {
+            Failure::file(path, &error)
+        }
+    })?;
+    let text = str::from_utf8(&bytes).map_err(|error| invalid(&error))?;
+    let file = toml::from_str(text).map_err(|error| {
+        Failure::new(CONFIG, format!("{}: {}", path.display(), describe_toml(&error)))
+    })?;
+    let policy = Policy::new(file).map_err(|error| invalid(&error))?;
 
     // Such a file is usually the output of a command that has failed.
     let PolicyFile { anonymous, issuer, group, .. } = policy.file();
@@ -225,7 +238,8 @@ async fn rights_of(
 
     let token = match subject {
         "anonymous" => return Ok((Rights::anonymous(policy), Vec::new())),
-        "-" => std::io::read_to_string(std::io::stdin())
+        "-" => bounded::read(std::io::stdin(), bounded::SETTINGS_BYTES_MAX)
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
             .map_err(|error| Failure::file(Path::new("-"), &error))?,
         token => token.into(),
     };
@@ -243,3 +257,7 @@ async fn rights_of(
         Vec::new(),
     ))
 }
+
+const TOO_LARGE: &str = "a policy has at most 64 KiB, and its file 512 KiB";
+/// A reason can quote a value of any length.
+const REASON_CHARS_MAX: usize = 1_000;

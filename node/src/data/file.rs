@@ -147,6 +147,10 @@ pub(crate) async fn run(
 
 async fn put(args: &UploadArgs, files: &Files) -> Result<FileInfo, Failure> {
     let path = &args.path;
+    // The length of a pipe or a device is 0. Standard input can be a regular file, too.
+    let opened = if path == Path::new("-") { Path::new("/dev/stdin") } else { path };
+    Files::check_size(opened.metadata().map_or(0, |found| found.len()))?;
+
     let (source, own_name): (Box<dyn Read + Send>, _) = if path == Path::new("-") {
         (Box::new(io::stdin()), None)
     } else {

@@ -6,6 +6,7 @@ use shoal_client::{Filter, RequestError};
 use shoal_protocol::query::Term;
 
 use crate::terminal::failure::Failure;
+use crate::terminal::output::excerpt;
 
 /// Conditions on fields.
 #[derive(Debug, clap::Args)]
@@ -37,8 +38,10 @@ impl FilterArgs {
 }
 
 fn parse(text: &str) -> Result<Filter, shoal_client::Error> {
-    let wrong =
-        |reason: &str| RequestError::BadQuery { place: text.to_owned(), reason: reason.into() };
+    let wrong = |reason: &str| RequestError::BadQuery {
+        place: excerpt(text, PLACE_CHARS_MAX),
+        reason: reason.into(),
+    };
     Filter::from_json(&as_json(text.trim()).map_err(wrong)?)
 }
 
@@ -81,6 +84,8 @@ fn as_json(text: &str) -> Result<String, &'static str> {
     Ok(format!(r#"{{{}:{{"{operator}":{operand}}}}}"#, json!(path.trim())))
 }
 
+/// An error quotes only the beginning of a long condition.
+const PLACE_CHARS_MAX: usize = 100;
 const SIGNS: [char; 6] = ['=', '!', '<', '>', '^', '~'];
 const NO_OPERATOR: &str = r#"expected a comparison such as 'due<20', in quotes for the shell, or JSON such as '{"due":{"exists":true}}'"#;
 const NO_SCALAR: &str = r#"expected one value; for several write '{"FIELD":{"in":[1,2]}}', and for a nested field a.b=1"#;

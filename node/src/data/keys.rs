@@ -14,7 +14,7 @@ use super::target::{AckArgs, Target, print_written, read_lifetimes};
 use crate::connection::{Connect, address};
 use crate::terminal::failure::{Failure, to_write};
 use crate::terminal::output::{Output, excerpt, note};
-use crate::terminal::value::{ValueArgs, json_object, plain_view};
+use crate::terminal::value::{InputLimit, ValueArgs, json_object, plain_view};
 
 /// Read a key of any type.
 #[derive(Debug, clap::Args)]
@@ -76,7 +76,8 @@ pub(crate) async fn get(args: GetArgs, connect: &Connect, out: &mut Output) -> R
 }
 
 pub(crate) async fn put(args: PutArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let value = args.value.read()?;
+    let limit = if args.document { InputLimit::Document } else { InputLimit::Value };
+    let value = args.value.read_within(limit)?;
     let put = async |client| {
         // `key` is returned only in a consistent keyspace.
         let Some(key) = args.conditions.key(&client, &args.target.address, args.if_absent).await?

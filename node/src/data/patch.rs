@@ -14,7 +14,7 @@ use super::typed::amount;
 use crate::connection::{Connect, address};
 use crate::terminal::failure::{Failure, to_write};
 use crate::terminal::output::Output;
-use crate::terminal::value::{json_object, lifetime, source};
+use crate::terminal::value::{InputLimit, json_object, lifetime, source};
 
 /// Change several fields of a document at once.
 ///
@@ -54,7 +54,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let merge = json_object(&source(args.merge.as_deref().unwrap_or("{}"))?)?;
+    let merge = json_object(&source(args.merge.as_deref().unwrap_or("{}"), InputLimit::Document)?)?;
     let filter = args.filter.read()?;
     let patch = async |client: Client| {
         let Some(key) = args.conditions.key(&client, &args.address, args.filter.is_given()).await?

@@ -10,7 +10,7 @@ use super::conditional::versioned;
 use crate::connection::{Connect, address};
 use crate::terminal::failure::{Failure, SYSTEM};
 use crate::terminal::output::Output;
-use crate::terminal::value::source;
+use crate::terminal::value::{InputLimit, source};
 
 /// Change up to 100 keys of consistent keyspaces: all of them, or none.
 ///
@@ -39,7 +39,8 @@ pub(crate) async fn run(
     connect: &Connect,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    let text = source(&if args.file == "-" { args.file } else { format!("@{}", args.file) })?;
+    let argument = if args.file == "-" { args.file } else { format!("@{}", args.file) };
+    let text = source(&argument, InputLimit::Transaction)?;
     let client = connect.open().await?;
     let transaction = JsonTransaction::parse(&text, client.time()).map_err(Error::from)?;
     commit(&client, &transaction, out).await

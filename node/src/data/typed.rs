@@ -14,7 +14,7 @@ use super::target::{Target, WriteArgs, print_view};
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::Output;
-use crate::terminal::value::{ValueArgs, source};
+use crate::terminal::value::{InputLimit, ValueArgs, source};
 
 /// Registers: one value, or several concurrent ones (siblings).
 #[derive(Debug, clap::Subcommand)]
@@ -134,7 +134,7 @@ impl Elements {
     }
 
     fn element(&self, argument: &str) -> Result<Element, Failure> {
-        let bytes = source(argument)?;
+        let bytes = source(argument, InputLimit::Value)?;
         if self.bytes {
             return Ok(Element::Bytes(bytes.into()));
         }

@@ -21,7 +21,7 @@ use shoal_client::{
 use shoal_protocol::address::{decode_part, encode_part};
 use shoal_protocol::time::WallTime;
 use shoal_server::json::record;
-use shoal_server::os::private_files;
+use shoal_server::os::{bounded, private_files};
 use tokio::process::Command;
 use tokio::time::{Instant, timeout_at};
 
@@ -234,9 +234,10 @@ impl Args {
 
     fn stored_position(&self) -> Result<Option<WatchFrom>, Failure> {
         let text =
-            match self.position_file.as_ref().map(|path| (path, std::fs::read_to_string(path))) {
+            match self.position_file.as_ref().map(|path| (path, bounded::read_settings(path))) {
                 Some((_, Err(error))) if error.kind() == ErrorKind::NotFound => None,
-                Some((path, text)) => Some(text.map_err(|error| Failure::file(path, &error))?),
+                Some((path, Err(error))) => return Err(Failure::file(path, &error)),
+                Some((_, Ok(bytes))) => Some(String::from_utf8_lossy(&bytes).into_owned()),
                 None => self.position.clone().filter(|text| !text.is_empty()),
             };
         Ok(text.map(|text| text.parse()).transpose()?.map(WatchFrom::Position))

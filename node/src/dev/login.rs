@@ -22,6 +22,7 @@ use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::policy::Policy;
 use shoal_server::auth::jwks;
+use shoal_server::os::bounded;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use url::form_urlencoded;
@@ -94,7 +95,7 @@ impl DevLogin {
 
     /// Applies the policy now, and after each change of its file until the process ends.
     pub(super) async fn follow_file(&self, client: Client) -> Result<(), Failure> {
-        let content = std::fs::read(&self.file).unwrap_or_default();
+        let content = bounded::read_settings(&self.file).unwrap_or_default();
         self.apply(&client).await?;
         tokio::spawn(self.clone().apply_changes(client, content));
         Ok(())
@@ -106,7 +107,7 @@ impl DevLogin {
         loop {
             sleep(READ_EVERY).await;
             // An editor may have written only a part so far, so two readings must agree.
-            let Ok(content) = std::fs::read(&self.file) else { continue };
+            let Ok(content) = bounded::read_settings(&self.file) else { continue };
             if std::mem::replace(&mut previous, content.clone()) != content
                 || (content == applied && reported.is_none())
             {

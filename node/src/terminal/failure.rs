@@ -247,6 +247,8 @@ const MAKE_ROOM: &str =
 pub(crate) const USAGE: FailureCode = FailureCode { name: "usage", exit: 2 };
 /// A setting is missing or wrong. The client uses the same code.
 pub(crate) const CONFIG: FailureCode = FailureCode { name: "config", exit: 2 };
+/// An input is too large. The cluster uses the same code.
+pub(crate) const LIMIT: FailureCode = FailureCode { name: "limit", exit: 1 };
 /// The key is absent.
 pub(crate) const NOT_FOUND: FailureCode = FailureCode { name: "not_found", exit: 3 };
 /// A file or stream of this machine cannot be used.

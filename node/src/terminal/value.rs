@@ -4,19 +4,22 @@
 //! a user, but not to a program. White space between JSON tokens is removed, so that a value is one
 //! line; numbers and the order of members are kept.
 
-use std::io::Read;
+use std::fs::File;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use serde_json::value::RawValue;
 use shoal_client::Key;
+use shoal_protocol::frame::CLIENT_FRAME_BYTES_MAX;
 use shoal_protocol::object::{ContentType, Value, View};
 use shoal_server::json::minify;
 use shoal_server::json::reports::{element_json, plain};
+use shoal_server::os::bounded;
 use shoal_server::os::private_files::refuse_url;
 use time::OffsetDateTime;
 
-use super::failure::Failure;
+use super::failure::{Failure, LIMIT};
 use super::output::note;
 
 /// The value of a write.
@@ -54,7 +57,11 @@ impl ValueArgs {
     }
 
     pub(crate) fn read(&self) -> Result<Value, Failure> {
-        let bytes = source(&self.value)?;
+        self.read_within(InputLimit::Value)
+    }
+
+    pub(crate) fn read_within(&self, limit: InputLimit) -> Result<Value, Failure> {
+        let bytes = source(&self.value, limit)?;
         if let Some(name) = &self.content_type {
             let content_type = ContentType::new(name).map_err(Failure::usage)?;
             return Ok(Value { content_type, bytes: bytes.into(), expires_at: None });
@@ -72,19 +79,46 @@ impl ValueArgs {
     }
 }
 
+/// The limit that an input meets first.
+#[derive(Clone, Copy)]
+pub(crate) enum InputLimit {
+    Value,
+    Document,
+    Transaction,
+}
+
+impl InputLimit {
+    fn exceeded(self, input: &str) -> Failure {
+        let (name, maximum) = match self {
+            Self::Value => ("value", "a value has at most 1 MiB (setting `value_bytes_max`)"),
+            Self::Document => {
+                ("object", "a document has at most 4 MiB (setting `object_bytes_max`)")
+            }
+            Self::Transaction => ("transaction_bytes", "a transaction writes at most 4 MiB"),
+        };
+        let found = format!("{input} has more than {INPUT_BYTES_MAX} bytes");
+        Failure::new(LIMIT, format!("limit `{name}` exceeded: {found}, and {maximum}"))
+            .hint("`shoal file put` stores large files, and `shoal import` many rows")
+    }
+}
+
 /// Returns the bytes of an argument: the argument itself, a file, or standard input.
-pub(crate) fn source(argument: &str) -> Result<Vec<u8>, Failure> {
-    if argument == "-" {
-        let mut bytes = Vec::new();
-        std::io::stdin().lock().read_to_end(&mut bytes)?;
-        return Ok(bytes);
-    }
-    match argument.strip_prefix('@') {
-        Some(path) => refuse_url(path.as_ref())
-            .and_then(|()| std::fs::read(path))
-            .map_err(|error| Failure::file(Path::new(path), &error)),
-        None => Ok(argument.as_bytes().to_vec()),
-    }
+pub(crate) fn source(argument: &str, limit: InputLimit) -> Result<Vec<u8>, Failure> {
+    let (name, bytes) = match argument.strip_prefix('@') {
+        Some(path) => {
+            let file = refuse_url(path.as_ref()).and_then(|()| File::open(path));
+            (path, file.and_then(|file| bounded::read(file, INPUT_BYTES_MAX)))
+        }
+        None if argument == "-" => ("standard input", bounded::read(io::stdin(), INPUT_BYTES_MAX)),
+        None => return Ok(argument.as_bytes().to_vec()),
+    };
+    bytes.map_err(|error| {
+        if error.kind() == io::ErrorKind::FileTooLarge {
+            limit.exceeded(name)
+        } else {
+            Failure::file(Path::new(name), &error)
+        }
+    })
 }
 
 /// Checks and compacts JSON. Files and standard input may be secret, so an error quotes only text
@@ -94,7 +128,7 @@ fn json(text: &str, argument: &str) -> Result<String, Failure> {
         let failure = Failure::usage(format!("the value is not JSON: {error}"));
         if text.trim_start().starts_with(['{', '[', '"']) {
             failure
-        } else if text == argument {
+        } else if text == argument && text.len() <= HINT_BYTES_MAX {
             failure.hint(format!(
                 "use --text, or write JSON: '{}'",
                 serde_json::Value::from(text.trim())
@@ -191,6 +225,12 @@ fn json_text(value: &Value) -> String {
         text
     }
 }
+
+/// The largest value that a node can be set to take. A command does not know the settings of the
+/// nodes, so they refuse smaller inputs themselves.
+const INPUT_BYTES_MAX: usize = CLIENT_FRAME_BYTES_MAX as usize / 2;
+/// The longest value that a hint repeats.
+const HINT_BYTES_MAX: usize = 200;
 
 #[cfg(test)]
 mod tests {

@@ -67,7 +67,7 @@ pub enum RequestError {
         /// Name of the limit: `value`, `siblings`, `depth`, `json_depth`, `object`, `actors`,
         /// `ranges`, `collection`, `key`, `batch`, `scan`, `frame`, `keyspaces`, `credentials`,
         /// `credential_name`, `grants`, `ttl_max`, `consistent_value`, `watches`, `sum_digits`,
-        /// `areas`, `transaction_actions`, `transaction_bytes`.
+        /// `areas`, `transaction_actions`, `transaction_bytes`, `fields`, `replicas`, `file`.
         limit: String,
         /// Value that the operation would lead to.
         actual: u64,
@@ -483,14 +483,15 @@ fn limit_words(limit: &str) -> (&'static str, &'static str) {
     match limit {
         "value" => (" bytes", " (setting `value_bytes_max`)"),
         "object" => (" bytes", " (setting `object_bytes_max`)"),
-        "depth" => (" levels of maps", " (setting `map_depth_max`)"),
+        "fields" => (" or more in one write", "; add the others with further patches"),
+        "depth" => (" or more levels of maps", " (setting `map_depth_max`)"),
         "json_depth" => (" levels of arrays and objects", ""),
         "actors" => (" sessions", " (setting `session_actors_max`)"),
         "siblings" => (
             " concurrent values",
             " (setting `siblings_max`); read the key and write with its context, which replaces them",
         ),
-        "key" | "collection" | "frame" => (" bytes", ""),
+        "key" | "collection" | "frame" | "file" => (" bytes", ""),
         "batch" => (" operations", ""),
         "scan" => (" rows", ""),
         "watches" => (" at the node", "; a watch of a keyspace counts as 256"),

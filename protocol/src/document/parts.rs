@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{invalid, too_deep};
+use super::invalid;
 use crate::error::RequestError;
 use crate::json;
 use crate::object::{
@@ -18,8 +18,8 @@ use crate::object::{
 /// Returns the patch for a JSON merge patch. `null` removes a field, and `{}` changes nothing.
 ///
 /// # Errors
-/// `BadRequest`: the text is not a JSON object, has more than `PATCH_PARTS_MAX` values, or nests
-/// too deeply. `Limit`: the names of a path are too long.
+/// `BadRequest`: the text is not a JSON object. `Limit`: it has more than `PATCH_PARTS_MAX` values,
+/// it nests too deeply, or the names of a path are too long.
 pub fn merge_patch(json: &str) -> Result<Operation, RequestError> {
     Ok(Operation::Patch(Patch::new(split(json, Nulls::Remove, &[])?)?))
 }
@@ -97,7 +97,7 @@ impl PartList<'_> {
 
     fn add_members(&mut self, object: &str) -> Result<(), RequestError> {
         if self.path.len() >= DEPTH_MAX {
-            return Err(too_deep());
+            return Err(PatchError::TooDeep.into());
         }
         let members = json::members(object, PATCH_PARTS_MAX).map_err(|error| {
             if error.is_data() { PatchError::TooManyParts.into() } else { invalid(error) }

@@ -100,6 +100,7 @@ class Cluster:
 
     def prepare_for(self, request: Request, deadline: float) -> Call[None]:
         """Learns what the choice of a node needs, and starts the background work that is due."""
+        request.check_size()
         if self.members:
             yield from self.members.refresh_if_due()
         if not request.may_hedge:

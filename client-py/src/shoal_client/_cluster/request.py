@@ -11,6 +11,9 @@ from .._errors import ShoalError
 #: A larger request takes noticeably longer to send, so it shares no batch, and has its own usual
 #: latency. A full batch stays below the 2 MiB that a node accepts.
 SMALL_BYTES_MAX = 16 * 1024
+#: The largest bodies that a node accepts.
+BODY_BYTES_MAX = 2 * 1024 * 1024
+TRANSACTION_BODY_BYTES_MAX = 8 * 1024 * 1024
 
 
 @dataclass(slots=True)
@@ -103,6 +106,19 @@ class Request:
         keyspace = self.address.partition("/")[0]
         level = self.parameters.get("level")
         return f"{self.method} {keyspace} {level} {self.is_small} {self.may_hedge}"
+
+    def check_size(self) -> None:
+        """Raises `limit` if every node would refuse the body, so that it is not uploaded."""
+        if self.path == "transaction":
+            name, bytes_max = "transaction_bytes", TRANSACTION_BODY_BYTES_MAX
+        else:
+            name, bytes_max = "value" if self.is_for_one_key else "frame", BODY_BYTES_MAX
+        if len(self.body) > bytes_max:
+            raise ShoalError(
+                "limit",
+                f"limit `{name}` exceeded: the request has {len(self.body)} bytes, "
+                f"and a node takes at most {bytes_max}",
+            )
 
     def query(self) -> list[str]:
         """Returns the parameters as parts of a URL, or raises `config`."""

@@ -9,11 +9,10 @@ use bytes::{Bytes, BytesMut};
 use futures_core::Stream;
 use futures_util::StreamExt;
 use shoal_protocol::client::{KeyspaceKind, KeyspaceSpec};
-use shoal_protocol::error::RequestError;
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Value;
 
-use super::format::{self, CHUNK_BYTES, COMMIT_HOURS, FILE_BYTES_MAX, Manifest};
+use super::format::{self, CHUNK_BYTES, COMMIT_HOURS, Manifest};
 use super::{FileInfo, Files, NewFile};
 use crate::client::groups::random;
 use crate::error::{Error, FileError};
@@ -88,10 +87,7 @@ impl Upload<'_> {
 
     async fn put_chunk(&mut self, chunk: Bytes) -> Result<(), Error> {
         let size = self.manifest.size + chunk.len() as u64;
-        if size > FILE_BYTES_MAX {
-            let limit = "file".into();
-            return Err(RequestError::Limit { limit, actual: size, max: FILE_BYTES_MAX }.into());
-        }
+        Files::check_size(size)?;
         let index = self.manifest.sha256.len() as u64;
         let key = format::chunk_key(&self.stem, &self.manifest.upload, index);
         self.manifest.size = size;

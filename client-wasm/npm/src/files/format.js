@@ -72,7 +72,7 @@ export function checkPrefix(prefix = '') {
 }
 
 export function checkSize(size) {
-  if (size > FILE_BYTES_MAX) throw new ShoalError('limit', 'a file can have at most 1 GiB');
+  if (size > FILE_BYTES_MAX) throw new ShoalError('limit', 'limit `file` exceeded: at most 1 GiB');
   return size;
 }
 

@@ -18,8 +18,10 @@ const DELETES_AT_ONCE = 4;
 
 export class Files {
   #keys;
+  #checkStream;
 
-  constructor(transport, path, own) {
+  constructor(transport, path, own, checkStream) {
+    this.#checkStream = checkStream;
     const parts = format.splitPath(path);
     this.#keys = (options, names) => new FileKeys(transport, parts, only(options, names), own);
   }
@@ -27,6 +29,7 @@ export class Files {
   async put(data, options = {}) {
     const keys = this.#keys(options, 'name type prefix');
     const file = { ...format.describe(data, options), size: 0 };
+    this.#checkStream(data);
     const chunks = format.chunksOf(data);
     try {
       // Reading begins before any wait, because a stream of Node.js that fails without a reader

@@ -10,6 +10,7 @@ import { ShoalError } from '../errors.js';
 import { pinnedFetch } from '../http/pin.js';
 import { Transport, VERDICTS } from '../http/transport.js';
 import { ServerRoutes } from './routes.js';
+import { checkBody } from './sizes.js';
 import { ALONE, Batching, mayShare } from './transport/batch.js';
 import { parseNodes } from './transport/cluster-url.js';
 import { Hedging, OVERTAKEN } from './transport/hedge.js';
@@ -30,6 +31,11 @@ export class ServerTransport extends Transport {
     // Other URLs than shoal:// may be proxies, which the client must not pass.
     const routing = { region, failover, learnsMembers: pin !== undefined };
     super({ ...options, fetch }, (transport) => new ServerRoutes(transport, urls, routing));
+  }
+
+  async request(request, call) {
+    checkBody(request);
+    return super.request(request, call);
   }
 
   async attempt(request, state, call) {

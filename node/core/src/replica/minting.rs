@@ -250,7 +250,7 @@ impl<T: Clone> Replica<T> {
 }
 
 fn invalid(error: BindError) -> Refusal {
-    Refusal::Request(RequestError::BadRequest { reason: error.to_string() })
+    Refusal::Request(error.into())
 }
 
 /// Checks that no addition of the operation lets this actor's total of a counter overflow.

@@ -12,7 +12,7 @@ use figment::Figment;
 use figment::providers::Serialized;
 use figment::value::Value;
 
-use super::{ConfigError, Settings, read};
+use super::{ConfigError, Settings, describe_toml, read};
 use crate::auth::secret::ClusterSecrets;
 
 impl Settings {
@@ -23,8 +23,10 @@ impl Settings {
     /// settings file.
     pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
         let text = read(path)?;
-        toml::from_str(&text)
-            .map_err(|error| ConfigError::Toml { path: path.to_owned(), reason: error.to_string() })
+        toml::from_str(&text).map_err(|error| ConfigError::Toml {
+            path: path.to_owned(),
+            reason: describe_toml(&error),
+        })
     }
 
     /// Reads settings from environment variables. Empty variables count as not set.

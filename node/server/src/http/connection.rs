@@ -75,9 +75,7 @@ pub(super) async fn serve<F: Future<Output = Response>>(
     respond: impl Fn(Request<Incoming>) -> F,
 ) -> Result<(), Box<dyn Error>> {
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new())
-        .header_read_timeout(timeouts.idle)
-        .max_buf_size(HEADERS_BYTES_MAX);
+    http.timer(TokioTimer::new()).header_read_timeout(timeouts.idle).max_buf_size(BUFFER_BYTES_MAX);
     let begun = Instant::now();
     let keep_alive = &timeouts.keep_alive();
     let routes = service_fn(|request| {
@@ -121,8 +119,9 @@ const IDLE_WITHIN: Duration = Duration::from_secs(10);
 /// The idle time of a trusted proxy's connection. Load balancers ignore `Keep-Alive`, and commonly
 /// use a connection again for 60 s. If the node closes it at that moment, they respond with 502.
 const PROXY_IDLE_WITHIN: Duration = Duration::from_secs(75);
-/// Largest request line and headers, in bytes.
-const HEADERS_BYTES_MAX: usize = 16 << 10;
+/// Most bytes that hyper reads for a request line and headers. It refuses longer ones itself, with
+/// an empty response. So this is above their limit, which the middleware checks.
+const BUFFER_BYTES_MAX: usize = 32 << 10;
 /// How long a connection accepts new requests. Clients open another one by themselves.
 const OPEN_WITHIN: Duration = Duration::from_secs(60);
 /// How long the last request and its response may take after that. A slow reader needs this time
@@ -140,7 +139,7 @@ mod tests {
     fn connected(
         timeouts: ConnectionTimeouts,
     ) -> (DuplexStream, impl Future<Output = Result<(), Box<dyn Error>>>) {
-        let (client, server) = duplex(HEADERS_BYTES_MAX);
+        let (client, server) = duplex(BUFFER_BYTES_MAX);
         let respond = |_| async { Response::new("responded".into()) };
         (client, async move {
             serve(Box::new(server), timeouts, &OpenConnections::default(), respond).await

@@ -66,6 +66,7 @@ impl Middleware {
         let checked = check_origin(&self.site, &request);
         // A page asks for this path first, and may read why it is refused.
         let is_readable = checked.is_ok() || request.uri.path() == "/shoal.json";
+        let checked = checked.and_then(|()| check_headers_size(&request));
         let checked = checked.and_then(|()| take_pin(&self.site, &mut request.headers));
         let mut response = match checked {
             Err(problem) => problem.into_response(),
@@ -167,6 +168,19 @@ fn check_origin(site: &RouteState, request: &Parts) -> Result<(), Problem> {
         (None, _) => None,
     };
     refused.map(Problem::origin).map_or(Ok(()), Err)
+}
+
+/// Checks the size of the request's target and headers.
+fn check_headers_size(request: &Parts) -> Result<(), Problem> {
+    const BYTES_MAX: usize = 16 << 10;
+    let target_bytes = request.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    let headers = request.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+    let bytes = target_bytes + headers.sum::<usize>();
+    if bytes <= BYTES_MAX {
+        return Ok(());
+    }
+    let detail = format!("limit `headers` exceeded: {bytes} bytes, the maximum is {BYTES_MAX}");
+    Err(Problem::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "limit", detail))
 }
 
 /// Removes the header `Shoal-Pin`, and refuses the request if that names another cluster. A client

@@ -20,6 +20,7 @@ use shoal_protocol::id::NodeId;
 
 use super::short_chains::ShortChains;
 use super::{CertificateBundle, Issued, TlsError, names, pin_of, provider};
+use crate::os::bounded;
 use crate::os::clock::wall_time;
 
 /// The files of a node's certificate.
@@ -41,7 +42,7 @@ impl CertificateFiles {
     /// certificate as this node's.
     pub(super) fn read(&self, node: NodeId) -> Result<CertificateBundle, TlsError> {
         let mut chain = certificates(&self.certificate)?;
-        let key = PrivateKeyDer::from_pem_file(&self.key)
+        let key = PrivateKeyDer::from_pem_slice(&read_file(&self.key)?)
             .map_err(|error| file_error(&self.key, error))?;
         CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider())
             .map_err(|error| file_error(&self.key, error))?;
@@ -107,14 +108,18 @@ fn verify(
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found =
-        CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_file(path)?).collect();
     let found = found.map_err(|error| file_error(path, error))?;
     if found.is_empty() {
         Err(file_error(path, "no certificate in it; expected PEM"))
     } else {
         Ok(found)
     }
+}
+
+/// Reads a file with certificates or a key.
+pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
+    bounded::read_settings(path).map_err(|error| file_error(path, error))
 }
 
 /// Creates the error for a file.

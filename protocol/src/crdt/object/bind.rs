@@ -85,7 +85,7 @@ pub enum BindError {
     #[error(transparent)]
     Patch(#[from] PatchError),
     /// The operation nests maps deeper than can be encoded.
-    #[error("maps are nested deeper than {DEPTH_MAX}")]
+    #[error("maps are nested too deeply")]
     TooDeep,
 }
 

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::RequestError;
 use crate::object::{
-    Conflict, DEPTH_MAX, DocumentLifetime, Element, MARKER_FIELD, Operation, Path, TypeTag, Value,
+    Conflict, DEPTH_MAX, DocumentLifetime, Element, Limits, MARKER_FIELD, Operation, Path, TypeTag,
+    ValidationError, Value,
 };
 use crate::time::WallTime;
 
@@ -30,23 +31,36 @@ pub struct Patch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PatchError {
     /// There are more than `PATCH_PARTS_MAX` parts.
-    #[error(
-        "one write can have at most {PATCH_PARTS_MAX} fields; add the others with further patches"
-    )]
+    #[error("one write can have at most {PATCH_PARTS_MAX} fields")]
     TooManyParts,
     /// A path lies inside another, or two parts have the same field or set element.
     #[error("a patch changes a field twice, or a field and one inside it")]
     Overlap,
-    /// A path is empty, too long or reserved, or an operation has paths of its own.
-    #[error(
-        "each part of a patch needs one operation and 1 to {DEPTH_MAX} fields; the name U+0000 is reserved"
-    )]
+    /// A path is empty or reserved, or an operation has paths of its own.
+    #[error("each part of a patch needs one operation and a field; the name U+0000 is reserved")]
     InvalidPart,
+    /// A path has more than `DEPTH_MAX` fields.
+    #[error("maps are nested too deeply")]
+    TooDeep,
 }
 
 impl From<PatchError> for RequestError {
     fn from(error: PatchError) -> Self {
-        Self::BadRequest { reason: error.to_string() }
+        // Parts and levels are counted only up to the first one that is too many.
+        match error {
+            PatchError::TooManyParts => {
+                let max = PATCH_PARTS_MAX as u64;
+                Self::Limit { limit: "fields".into(), actual: max + 1, max }
+            }
+            // No node takes this depth. Clients do not know its setting, so they name the default.
+            PatchError::TooDeep => {
+                let depth_max = Limits::default().map_depth_max;
+                ValidationError::TooDeep { depth: DEPTH_MAX + 1, depth_max }.into()
+            }
+            PatchError::Overlap | PatchError::InvalidPart => {
+                Self::BadRequest { reason: error.to_string() }
+            }
+        }
     }
 }
 
@@ -189,8 +203,11 @@ impl Patch {
         if self.parts.len() > PATCH_PARTS_MAX + marks_count + usize::from(self.is_whole()) {
             return Err(PatchError::TooManyParts);
         }
+        if self.parts.iter().any(|(path, _)| path.len() > DEPTH_MAX) {
+            return Err(PatchError::TooDeep);
+        }
         let is_valid = |(path, operation): &(Path, Operation)| {
-            (1..=DEPTH_MAX).contains(&path.len()) && operation.type_tag() != Some(TypeTag::Map)
+            !path.is_empty() && operation.type_tag() != Some(TypeTag::Map)
         };
         if !self.parts.iter().all(is_valid) {
             return Err(PatchError::InvalidPart);

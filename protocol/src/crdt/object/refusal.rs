@@ -1,6 +1,6 @@
 //! The errors that a client gets when an object refuses its operation.
 
-use super::{BindError, CROWDED_GAPS_MAX, JSON_DEPTH_MAX, ValidationError};
+use super::{BindError, CROWDED_GAPS_MAX, JSON_DEPTH_MAX, PatchError, ValidationError};
 use crate::error::RequestError;
 
 /// Converts the refusal of an operation to the client's error.
@@ -38,7 +38,13 @@ impl From<ValidationError> for RequestError {
 
 impl From<BindError> for RequestError {
     fn from(error: BindError) -> Self {
-        Self::BadRequest { reason: error.to_string() }
+        if let BindError::Patch(error) = error {
+            error.into()
+        } else if error == BindError::TooDeep {
+            PatchError::TooDeep.into()
+        } else {
+            Self::BadRequest { reason: error.to_string() }
+        }
     }
 }
 

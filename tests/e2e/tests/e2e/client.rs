@@ -294,6 +294,9 @@ async fn each_kind_of_error_has_its_own_code() {
     assert_eq!(code(one.r(4).read().await), "too_few_nodes");
     let large = "x".repeat((1 << 20) + 1);
     assert_eq!(code(one.register().add_sibling(&large).await), "limit");
+    let huge = "x".repeat(17 << 20);
+    let refusal = one.register().add_sibling(&huge).await.unwrap_err().to_string();
+    assert!(refusal.contains("limit `value`"), "{refusal}");
     client.drop_keyspace("app").await.unwrap();
     assert_eq!(code(one.read().await), "keyspace_gone");
     // The drop does not wait long for a slow node, and any node may serve the next requests.

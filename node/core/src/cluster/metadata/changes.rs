@@ -621,9 +621,17 @@ fn for_all_until(now: Instant, deadline: Instant) -> Instant {
 
 fn check(name: &KeyspaceName, spec: &KeyspaceSpec) -> Result<(), RequestError> {
     let class = spec.class;
+    if class.n > REPLICAS_MAX {
+        let limit = "replicas".into();
+        return Err(RequestError::Limit {
+            limit,
+            actual: class.n.into(),
+            max: REPLICAS_MAX.into(),
+        });
+    }
     let reason = if name.is_reserved() {
         "keyspace names that begin with `_` are reserved"
-    } else if class.n == 0 || class.n > REPLICAS_MAX {
+    } else if class.n == 0 {
         "`n` must be 1 to 15"
     } else if class.r > class.n || class.w > class.n {
         "`r` and `w` must not exceed `n` (0 means a majority)"

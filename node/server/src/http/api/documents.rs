@@ -126,11 +126,9 @@ impl DocumentWrite {
         let patch = match self.form {
             DocumentForm::Whole => Patch::whole(parts(Nulls::Store)?),
             DocumentForm::MergePatch => Patch::new(parts(Nulls::Remove)?),
-            DocumentForm::Parts => {
-                return operation::patch(&self.json.bytes, &self.atomic).map_err(Problem::request);
-            }
+            DocumentForm::Parts => return Ok(operation::patch(&self.json.bytes, &self.atomic)?),
         };
-        patch.map_err(|error| Problem::request(error.to_string()))
+        Ok(patch.map_err(shoal_protocol::error::RequestError::from)?)
     }
 
     /// Returns the operation for a keyspace that merges, and the memory that a large one takes.

@@ -17,6 +17,7 @@ use serde::{Deserialize, Deserializer as _};
 use serde_json::value::RawValue;
 use shoal_client::nested::wrap;
 use shoal_protocol::document::split_field;
+use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{
     DEPTH_MAX, Element, Operation, OperationKind, PATCH_PARTS_MAX, Patch, PatchError, Path, Value,
 };
@@ -78,24 +79,24 @@ pub(super) fn read(members: JsonMembers) -> Result<Operation, String> {
 /// fields, so that later patches can change them singly, unless the object is `atomic`.
 ///
 /// # Errors
-/// As for `read`.
-pub(super) fn patch(list: &[u8], atomic: &[Path]) -> Result<Patch, String> {
+/// `Limit`, or `BadRequest` with a description of the mistake.
+pub(super) fn patch(list: &[u8], atomic: &[Path]) -> Result<Patch, RequestError> {
+    let invalid = |reason: String| RequestError::BadRequest { reason };
     if minify::items_count(list).is_ok_and(|count| count > PATCH_PARTS_MAX) {
-        return Err(PatchError::TooManyParts.to_string());
+        return Err(PatchError::TooManyParts.into());
     }
     let items: Vec<&RawValue> =
-        serde_json::from_slice(list).map_err(|error| format!("patch: {error}"))?;
+        serde_json::from_slice(list).map_err(|error| invalid(format!("patch: {error}")))?;
 
     let mut parts = Vec::with_capacity(items.len());
     for (at, item) in items.into_iter().enumerate() {
         let members = members(item.get().as_bytes()).map_err(|error| error.to_string());
         let (path, operation) =
-            members.and_then(part).map_err(|error| format!("patch[{at}]: {error}"))?;
+            members.and_then(part).map_err(|error| invalid(format!("patch[{at}]: {error}")))?;
         if let Operation::Replace { value } = &operation
             && !path.is_empty()
         {
-            let puts = split_field(path, &String::from_utf8_lossy(&value.bytes), atomic);
-            parts.extend(puts.map_err(|error| format!("patch[{at}]: {error}"))?);
+            parts.extend(split_field(path, &String::from_utf8_lossy(&value.bytes), atomic)?);
         } else {
             parts.push((path, operation));
         }
@@ -103,17 +104,15 @@ pub(super) fn patch(list: &[u8], atomic: &[Path]) -> Result<Patch, String> {
             break;
         }
     }
-    Patch::new(parts).map_err(|error| error.to_string())
+    Ok(Patch::new(parts)?)
 }
 
 /// Reads a path, and the operation at its end.
 fn part(mut members: JsonMembers) -> Result<(Path, Operation), String> {
     let fields_count =
         members.get("path").and_then(|path| minify::items_count(path.get().as_bytes()).ok());
-    if let Some(count) = fields_count.filter(|count| *count > DEPTH_MAX) {
-        return Err(format!(
-            "`path` has {count} fields; maps nest {DEPTH_MAX} levels deep at most"
-        ));
+    if fields_count.is_some_and(|count| count > DEPTH_MAX) {
+        return Err(format!("`path`: {}", RequestError::from(PatchError::TooDeep)));
     }
 
     let path = take::<Vec<String>>(&mut members, "path")?.unwrap_or_default();
@@ -267,8 +266,16 @@ mod tests {
         let path = vec!["f"; 1_000_000];
         for name in ["counter_add", "delete", "nothing"] {
             let error = read(&json!({ name: 1, "path": path }).to_string()).unwrap_err();
-            assert!(error.contains("1000000 fields"), "{name}: {error}");
+            assert!(error.contains("limit `depth`"), "{name}: {error}");
         }
+    }
+
+    #[test]
+    fn a_patch_with_too_many_fields_exceeds_a_limit() {
+        let part = |n: usize| json!({ "path": [n.to_string()], "counter_add": 1 });
+        let list = |count| serde_json::to_vec(&Vec::from_iter((0..count).map(part))).unwrap();
+        assert!(patch(&list(PATCH_PARTS_MAX), &[]).is_ok());
+        assert_eq!(patch(&list(PATCH_PARTS_MAX + 1), &[]).unwrap_err().code(), "limit");
     }
 
     #[test]

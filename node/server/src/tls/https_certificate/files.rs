@@ -7,7 +7,7 @@
 //! Invariant: if a new certificate cannot be used, the log says so once, and the node keeps the
 //! current one.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use crate::tls::files::read_file;
 use crate::tls::{TlsError, file_error, provider};
 
 /// The files of a certificate for HTTPS.
@@ -52,8 +53,7 @@ impl HttpsFiles {
     }
 
     fn read(&self) -> Result<Text, TlsError> {
-        let read = |path: &Path| std::fs::read(path).map_err(|error| file_error(path, error));
-        Ok(Text { certificate: read(&self.certificate)?, key: read(&self.key)? })
+        Ok(Text { certificate: read_file(&self.certificate)?, key: read_file(&self.key)? })
     }
 
     fn parse(&self, text: &Text) -> Result<CertifiedKey, TlsError> {

@@ -195,6 +195,12 @@ fn malformed_and_oversized_requests_are_refused_with_a_fitting_error() {
         ("two lengths", put("Content-Length: 4\r\n", "1"), 400, ""),
         ("a negative length", "GET / HTTP/1.1\r\nContent-Length: -1\r\n\r\n".into(), 400, ""),
         ("endless headers", format!("GET / HTTP/1.1\r\nx: {}\r\n\r\n", &long[..100_000]), 431, ""),
+        (
+            "large headers",
+            format!("GET / HTTP/1.1\r\nx: {}\r\n\r\n", &long[..20_000]),
+            431,
+            "limit",
+        ),
         ("an endless target", get(&format!("/{}", &long[..100_000])), 431, ""),
         (
             "an unknown method",

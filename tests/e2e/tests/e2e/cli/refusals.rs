@@ -202,3 +202,52 @@ fn an_error_prints_no_control_characters_of_what_it_quotes() {
     let printed = Place::new().command(&["backup", "verify", "\x1b[2J"]).output().unwrap().stderr;
     assert!(String::from_utf8(printed).unwrap().contains(r"\u{1b}[2J"));
 }
+
+#[cfg(unix)]
+#[test]
+fn oversized_input_is_refused_by_its_limit_before_it_is_read_whole() {
+    let dev = Dev::start_one();
+    // This file takes no space, and `/dev/zero` has no end.
+    std::fs::File::create(dev.place.path("huge")).unwrap().set_len(5 << 30).unwrap();
+    let fields: Vec<_> = (0..257).map(|number| format!("\"{number}\":1")).collect();
+    let wide = format!("{{{}}}", fields.join(","));
+    let deep = format!("{}1{}", "{\"a\":".repeat(127), "}".repeat(127));
+    for (command, limit) in [
+        ("put app/c/k @/dev/zero --bytes", "`value`"),
+        ("set add app/c/k @/dev/zero", "`value`"),
+        ("put docs/c/k @/dev/zero --document", "`object`"),
+        ("patch docs/c/k @/dev/zero", "`object`"),
+        ("transaction /dev/zero", "`transaction_bytes`"),
+        ("policy apply /dev/zero", "`policy`"),
+        ("file put docs/files huge", "`file`"),
+        (&format!("put docs/c/k {wide} --document"), "`fields`"),
+        (&format!("put docs/c/k {deep} --document"), "the maximum is 8"),
+        ("keyspace create many --conflict lww --n 16", "`replicas`"),
+    ] {
+        let done = dev.run(&command.split(' ').collect::<Vec<_>>());
+        done.fails("limit", 1);
+        assert!(done.err.contains(limit), "{done:?}");
+    }
+    assert_eq!(dev.run(&["count", "docs/files"]).ok(), "0\n");
+    let settings = dev.run(&["config", "show", "--config", "/dev/zero"]);
+    assert!(settings.err.contains("`settings_file`"), "{settings:?}");
+
+    // An error quotes only the place of its fault.
+    let nested = "[".repeat(60_000);
+    dev.place.write("nested.toml", &format!("anonymous = {nested}"));
+    for command in [
+        "policy check nested.toml",
+        "config show --config nested.toml",
+        &format!("find docs/c --where a={nested}"),
+        &format!("find docs/c --where {{\"a\":{nested}"),
+        &format!("put app/c/k x{nested}"),
+    ] {
+        let done = dev.run(&command.split(' ').collect::<Vec<_>>());
+        assert!(
+            done.code == Some(2) && done.err.len() < 2_000,
+            "{:.40}: {:.300}",
+            command,
+            done.err
+        );
+    }
+}

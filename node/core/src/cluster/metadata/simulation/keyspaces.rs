@@ -364,7 +364,7 @@ fn an_invalid_keyspace_is_refused_at_once() {
 
     assert_eq!(refused(create("_system")), "bad_request");
     assert_eq!(refused(with(|spec| spec.class.n = 0)), "bad_request");
-    assert_eq!(refused(with(|spec| spec.class.n = 16)), "bad_request");
+    assert_eq!(refused(with(|spec| spec.class.n = 16)), "limit");
     assert_eq!(refused(with(|spec| spec.class.w = 4)), "bad_request");
     assert_eq!(
         refused(with(|spec| (spec.kind, spec.class.w) = (KeyspaceKind::Consistent, 1))),
