@@ -17,7 +17,8 @@ use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use shoal_client::{FieldPath, Keyspace, KeyspaceLayout, Row, View};
-use shoal_server::json::record;
+use shoal_protocol::object::Conflict;
+use shoal_server::json::record::{self, field_expiry};
 use shoal_server::os::private_files;
 
 use self::csv::CsvLayout;
@@ -179,7 +180,7 @@ async fn copy(
             } else if args.csv {
                 state.write_csv(&row, selected.is_empty(), target)?;
             } else {
-                state.write_records(row, target)?;
+                state.write_records(row, keyspace.info().spec.conflict(), target)?;
             }
         }
 
@@ -237,8 +238,14 @@ impl ExportState {
         target.line(line)
     }
 
-    fn write_records(&mut self, row: Row, target: &mut impl ExportSink) -> Result<(), Failure> {
-        let view = row.view.unwrap_or(View::Absent);
+    fn write_records(
+        &mut self,
+        row: Row,
+        conflict: Conflict,
+        target: &mut impl ExportSink,
+    ) -> Result<(), Failure> {
+        let mut view = row.view.unwrap_or(View::Absent);
+        field_expiry::state(&mut view, row.lifetime, conflict);
         self.conflicts += u64::from(matches!(view, View::Conflict(_)));
         for line in record::saved_lines(&row.collection, &row.key, &view, row.lifetime)? {
             self.write(&line, target)?;

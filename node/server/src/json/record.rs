@@ -12,6 +12,7 @@
 //! Invariants: JSON values keep their bytes when they are read and written. Unknown members are
 //! refused. A record that is written and read again is the same.
 
+pub mod field_expiry;
 mod printing;
 pub mod skim;
 

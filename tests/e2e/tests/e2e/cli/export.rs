@@ -83,6 +83,28 @@ c","{{""city"":""Turin""}}"
 }
 
 #[test]
+fn fields_that_end_with_their_document_do_so_in_a_copy_of_any_kind() {
+    let dev = Dev::start_one();
+    let ok = |command: &str| run(&dev, command).ok();
+    ok(r#"put docs/c/1 {"a":1} --document --expires-in 100000"#);
+    ok(r#"patch docs/c/1 {"b":{"c":2}} --add n=3 --set-add tags=x"#);
+    let exported = ok("export docs/c");
+    dev.place.write("dump", &exported);
+    ok("backup init backups");
+    ok("backup create backups --keyspace docs");
+    assert!(ok("backup export backups docs").contains(&exported));
+
+    let end = &plain_rows(&dev, "docs/c")[0]["lifetime"]["expires_at"];
+    for conflict in ["lww", "siblings", "delete_wins"] {
+        ok(&format!("import {conflict} dump --create --conflict {conflict}"));
+        ok(&format!("patch {conflict}/c/1 --add n=1 --set-add tags=y"));
+        let copy = &plain_rows(&dev, conflict)[0];
+        assert_eq!(copy["value"], json!({ "a": 1, "b": { "c": 2 }, "n": 4, "tags": ["x", "y"] }));
+        assert_eq!(copy["lifetime"], json!({ "expires_at": end }), "{conflict}");
+    }
+}
+
+#[test]
 fn an_export_of_a_large_query_needs_no_index_and_continues_only_with_the_same_options() {
     // The release tier has more rows than a query can sort, more pages than a scan reads before it
     // looks for its end, and enough bytes for the export to store its place.
