@@ -7,6 +7,7 @@
 //! Invariant: only a complete export replaces an existing file.
 
 mod csv;
+mod names;
 mod source;
 
 use std::fs::File;
@@ -87,6 +88,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     }
     note_spaces(&args.select.concat());
     let keyspace = args.rows.keyspace(&connect.open().await?).await?;
+    names::check(&args, &keyspace).await?;
     let state = match &args.output {
         Some(path) => copy_to_path(&args, &keyspace, path).await?,
         None => {

@@ -324,13 +324,18 @@ impl RowsArgs {
     }
 
     pub(crate) fn scan_in(&self, keyspace: &Keyspace) -> Result<Scan, Failure> {
+        Ok(self.narrow(self.all_rows(keyspace)?))
+    }
+
+    /// Returns the scan of the keyspace or collection, whatever the range of keys.
+    pub(crate) fn all_rows(&self, keyspace: &Keyspace) -> Result<Scan, Failure> {
         let scan = match &self.scope.collection {
             Some(root) if self.below => keyspace.collection(root.clone())?.below().scan(),
             Some(collection) => keyspace.collection(collection.clone())?.scan(),
             None if self.below => return Err(lacks_root()),
             None => keyspace.scan(),
         };
-        Ok(self.narrow(scan))
+        Ok(self.r.into_iter().fold(scan, Scan::r))
     }
 
     /// Gives a scan the range of keys, and the number of replies.
@@ -358,6 +363,10 @@ impl RowsArgs {
     pub(crate) const fn is_whole_keyspace(&self) -> bool {
         let has_range = self.prefix.is_some() || self.from.is_some() || self.to.is_some();
         self.scope.collection.is_none() && !self.below && !has_range
+    }
+
+    pub(crate) const fn has_collection(&self) -> bool {
+        self.scope.collection.is_some()
     }
 
     pub(crate) const fn is_one_collection(&self) -> bool {

@@ -105,6 +105,33 @@ fn fields_that_end_with_their_document_do_so_in_a_copy_of_any_kind() {
 }
 
 #[test]
+fn a_misspelt_collection_or_field_replaces_no_file() {
+    let dev = Dev::start_one();
+    run(&dev, r#"put docs/orders/1 {"cents":1,"note":null,"items":[{"sku":"a"}]} --document"#).ok();
+    dev.place.write("good", "old");
+    let file = || std::fs::read_to_string(dev.place.path("good")).unwrap();
+    for mistake in [
+        "docs/ordres",
+        "docs/ordres --below --prefix a",
+        "docs/orders --csv --select cents,cnets",
+        "docs --plain --select items.skew",
+        "docs/orders --where cnets>0",
+        "docs/orders --any cents=2 --any cnets=1",
+    ] {
+        run(&dev, &format!("export {mistake} --output good")).fails("not_found", 3);
+        assert_eq!(file(), "old", "{mistake}");
+    }
+    for no_match in [
+        "docs/orders --where cents>1",
+        "docs/orders --prefix x --plain --select note,items.sku",
+        "app",
+    ] {
+        run(&dev, &format!("export {no_match} --output good")).ok();
+        assert_eq!(file(), "", "{no_match}");
+    }
+}
+
+#[test]
 fn an_export_of_a_large_query_needs_no_index_and_continues_only_with_the_same_options() {
     // The release tier has more rows than a query can sort, more pages than a scan reads before it
     // looks for its end, and enough bytes for the export to store its place.
