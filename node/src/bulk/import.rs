@@ -6,8 +6,8 @@
 //! and the import continues. If the cluster does not respond for `RETRY_FOR`, the import ends, and
 //! the same command continues it.
 //! A keyspace that the command creates itself is filled by a bulk load instead (`first`).
-//! Invariants: lines of one key are applied in file order; repeating an import, interrupted or not,
-//! counts nothing twice (see `ledger`).
+//! Invariants: lines of one key are applied in file order; an import that continues counts nothing
+//! twice (see `ledger`).
 
 mod apply;
 mod batches;
@@ -66,11 +66,9 @@ use survey::InputSurvey;
 /// Write the rows of a CSV, TSV, JSON or NDJSON file into a keyspace.
 ///
 /// With --key, each row becomes the JSON value of one key. Without it, the input consists of
-/// records as `shoal export` prints them. The input can be compressed with gzip or zstd, and be
-/// UTF-8 or UTF-16. Run the same command again to continue an interrupted import. Importing a file
-/// a second time writes its registers again, but does not add to counters again. The counters of
-/// documents are set. The first import adds to all other counters, so an export doubles them in its
-/// own keyspace. To set those, too, use a backup and `shoal restore --as-new`.
+/// records or CSV as `shoal export` prints them. The input can be compressed with gzip or zstd. An
+/// import replaces values and sets counters, but removes nothing. Run the same command again to
+/// continue an interrupted import.
 #[derive(Debug, clap::Args)]
 #[command(mut_group("KeyspaceSettings", |group| group.requires("create")))]
 pub(crate) struct Args {
@@ -86,7 +84,6 @@ pub(crate) struct Args {
     #[command(flatten)]
     input: FormatOptions,
     /// Write each JSON object as a document, whose fields can be patched and merge one by one.
-    /// Counters in it are set, not added to.
     #[arg(long, conflicts_with = "as_siblings")]
     documents: bool,
     /// Write values without the expiry that their records name, also those that have expired. The
@@ -192,8 +189,8 @@ async fn import_checked(
     let options = ImportOptions::of_import(args, input.form);
     let importer = Importer { connect: connect.clone(), client, keyspace, options };
 
-    // An interrupted load goes on as one, also without `--create`: the ledger of an ordinary import
-    // does not know which counters it has added.
+    // An interrupted load goes on as one, also without `--create`: an ordinary import could
+    // set a counter, and a page that is still on its way would add to it.
     if may_load || first::progress_dir(&ledger).exists() {
         return first::run(args, &importer, &input, &ledger, is_new.then_some(began_at)).await;
     }
@@ -232,10 +229,6 @@ async fn import_lines(
             "note: continuing after {unit} {lines}; {} failed so far",
             plural(failed, unit)
         ));
-    } else if import.applier.ledger().has_counted() {
-        note(
-            "note: this input was imported before, so its counters are not added again; `--resume NEW_FILE` adds them",
-        );
     }
 
     import.bar = progress::bytes(length);
@@ -243,7 +236,7 @@ async fn import_lines(
     let counts = import.run(lines).await?;
     import.finish()?;
     if let Some(survey) = &import.survey {
-        import.note_hints(&counts, &survey.borrow());
+        survey.borrow().print_notes();
     }
     Ok(counts)
 }
@@ -378,23 +371,9 @@ impl<'a> Import<'a> {
         done.map(|()| counts)
     }
 
-    /// Ends the import: the same content would start from its beginning again. The counter
-    /// increments stay recorded.
+    /// Ends the import: the same content would start from its beginning again.
     fn finish(&self) -> Result<(), Failure> {
-        self.applier.ledger().clear()?;
         self.applier.ledger().finish()
-    }
-
-    /// Tells the user what to know about an import that has ended.
-    fn note_hints(&self, counts: &LineCounts, survey: &InputSurvey) {
-        if counts.failed > 0 && self.applier.ledger().has_counted() {
-            note(
-                "note: import only the corrected rows; a changed file would add all its counters again",
-            );
-        }
-        for text in survey.notes() {
-            note(text);
-        }
     }
 
     async fn apply_remaining<R: Read>(
@@ -446,7 +425,6 @@ impl<'a> Import<'a> {
                 // A key with several types has a line for each. They are applied as one record.
                 (Ok((Some(record), _)), Some(last)) if last.continues_in(line.number, &record) => {
                     last.add_type(line.number, record);
-                    last.counters = options.counters_of(&last.record);
                 }
                 (Ok((Some(record), hash)), _) => {
                     let key = (record.collection.clone().unwrap_or_default(), record.key.clone());
@@ -457,12 +435,10 @@ impl<'a> Import<'a> {
                     if let Some(survey) = &self.survey {
                         survey.borrow_mut().add(line.number, &record);
                     }
-                    let counters = options.counters_of(&record);
                     chunk.lines.push(ValidLine {
                         numbers: line.number..=line.number,
                         hash,
                         record,
-                        counters,
                     });
                 }
                 (Ok((None, _)), _) => chunk.outcomes.push((line.number, Ok(LineEffect::Obsolete))),

@@ -722,7 +722,7 @@ impl Restore<'_> {
         let mut options =
             ImportOptions::of_restore(saved.name.as_str(), saved_at, self.args.without_expiry);
         if self.overwrites(&keyspace.info().name) {
-            options = if self.args.in_place { options.exact() } else { options.setting_counters() };
+            options = if self.args.in_place { options.exact() } else { options.replacing_types() };
         }
         Importer { connect: self.connect.clone(), client: self.client.clone(), keyspace, options }
     }

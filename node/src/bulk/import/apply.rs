@@ -231,7 +231,8 @@ impl<'a> Applier<'a> {
     /// Returns whether a record would change its key, or cannot be applied to it.
     fn differs(&self, record: &JsonRecord, current: &Snapshot) -> bool {
         let conflict = self.keyspace.info().spec.conflict();
-        let steps = steps(&record.view, current.view(), conflict, self.options.counters);
+        let steps =
+            steps(&record.view, current.view(), conflict, self.options.other_types_of(record));
         let has_surplus = self.options.is_exact && !exact::surplus(record, current).is_empty();
         has_surplus || !steps.is_ok_and(|steps| steps.is_empty())
     }
@@ -304,7 +305,7 @@ impl<'a> Applier<'a> {
                 &open.line.record,
                 current(at),
                 conflict,
-                open.line.counters,
+                self.options.other_types_of(&open.line.record),
             );
             if self.options.values == ValuesAs::Siblings {
                 let read = snapshots[at].as_ref().filter(|_| !conflict.is_lww());

@@ -184,9 +184,9 @@ async fn import_batch(
     let mut counts = LineCounts::default();
     if loaded_count < lines {
         // An earlier run may have loaded other lines, and its pages may have stored these keys. So
-        // the rest begins at its first line, and sets counters instead of adding to them.
-        import.applier.ledger().finish()?;
-        import.applier.options = import.applier.options.clone().setting_counters();
+        // the rest begins at its first line, and replaces what it finds.
+        import.applier.ledger().rewind()?;
+        import.applier.options = import.applier.options.clone().replacing_types();
         import.loaded = loaded.lines;
         counts = import.run(&text[..]).await?;
     }

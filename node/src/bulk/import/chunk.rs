@@ -11,7 +11,6 @@ use shoal_server::json::record::JsonRecord;
 
 use super::ledger::{CountId, ImportProgress};
 use super::merged::{is_map, types_of};
-use super::plan::Counters;
 
 /// Lines that are applied together.
 #[derive(Default)]
@@ -31,17 +30,11 @@ pub(super) struct ValidLine {
     pub(super) numbers: RangeInclusive<u64>,
     pub(super) hash: [u8; 16],
     pub(super) record: JsonRecord,
-    pub(super) counters: Counters,
 }
 
 impl ValidLine {
     pub(super) fn count_id(&self, index: u32) -> CountId {
-        CountId {
-            line: *self.numbers.start(),
-            hash: self.hash,
-            index,
-            sets: self.counters == Counters::Set,
-        }
+        CountId { line: *self.numbers.start(), hash: self.hash, index }
     }
 
     /// Returns whether a line follows this one directly, and has another type of the same key.

@@ -18,7 +18,6 @@ use super::batches::{Batches, Importer, LineBatch};
 use super::chunk::is_further_type;
 use super::input::CheckedInput;
 use super::lines::{LineSet, Lines};
-use super::merged::has_counter;
 use super::sorting::{KeyedLine, Sorter};
 use super::survey::InputSurvey;
 use super::{Args, BATCH_BYTES, LineCounts};
@@ -62,13 +61,9 @@ pub(super) async fn run(
         counts = counts.and(import.run(input.lines(args)?).await?);
     }
 
-    // The ledger keeps a later import of the same input from adding its counters again.
-    if sorted.has_counters {
-        import.applier.ledger().note_all_counted()?;
-    }
     remove_progress(&directory)?;
     import.finish()?;
-    import.note_hints(&counts, &sorted.survey);
+    sorted.survey.print_notes();
     Ok(LineCounts { lines: sorted.last_number, ..counts })
 }
 
@@ -78,7 +73,6 @@ struct SortedInput {
     /// The lines that are not empty, and the number of the last one.
     lines_count: u64,
     last_number: u64,
-    has_counters: bool,
     survey: InputSurvey,
 }
 
@@ -92,7 +86,6 @@ fn sort(
         lines: Sorter::new(scratch.to_owned()),
         lines_count: 0,
         last_number: 0,
-        has_counters: false,
         survey: InputSurvey::new(args, input.form, true),
     };
     let bar = progress::bytes(Some(input.length)).with_message("sorting");
@@ -113,7 +106,6 @@ fn sort(
         if !is_further_type {
             sorted.survey.add(line.number, &record);
         }
-        sorted.has_counters |= has_counter(&record.view);
 
         let collection = record.collection.clone().unwrap_or_default();
         let keyed = KeyedLine { collection, key: record.key.clone(), number: line.number, text };

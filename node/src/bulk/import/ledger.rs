@@ -1,10 +1,11 @@
 //! The stored progress of an import, with every counter operation that was sent.
 //!
-//! Registers, sets, flags and maps can be written twice without harm, but counters cannot. So each
-//! counter operation is bound, which fixes its bytes, and stored here before it is first sent. A
-//! repeated line then sends the same bytes, which count once.
-//! Shape: a file of entries, each a length and MessagePack. It only grows, and an incomplete last
-//! entry is cut off.
+//! A counter is set by adding the difference, and the read after an interruption may not show an
+//! addition that is still on its way. So each counter operation is bound, which fixes its bytes,
+//! and stored here before it is first sent. A repeated line then sends the same bytes, which count
+//! once.
+//! Shape: a file of entries, each a length and MessagePack. It grows until the import is complete,
+//! and an incomplete last entry is cut off.
 //! Invariants: an operation is sent only after its entry is on disk; a lock allows one process.
 
 use std::collections::BTreeMap;
@@ -50,9 +51,6 @@ pub(super) struct CountId {
     pub(super) line: u64,
     pub(super) hash: [u8; 16],
     pub(super) index: u32,
-    /// Whether the line sets its counters, instead of adding to them.
-    #[serde(default)]
-    pub(super) sets: bool,
 }
 
 /// The state of a counter operation.
@@ -81,12 +79,13 @@ enum LedgerEntry {
     Bound(CountId, Box<BoundOperation>),
     Done(CountId),
     Settled(ImportProgress),
+    /// The import goes on at its first line.
     Finished,
     Refused(CountId),
-    /// The acknowledged operations that set counters are forgotten.
+    /// Only in files of 0.3.0: the import was complete, and its operations do not matter any more.
     Cleared,
     BegunLoad(BegunLoad),
-    /// A bulk load has added all counters of the input.
+    /// Only in files of 0.3.0, and without effect.
     AllCounted,
 }
 
@@ -97,7 +96,7 @@ pub(super) struct Ledger {
     file: File,
     counted: BTreeMap<CountId, Counted>,
     progress: Option<ImportProgress>,
-    is_all_counted: bool,
+    scope: String,
     begun_load: Option<BegunLoad>,
 }
 
@@ -130,7 +129,7 @@ impl Ledger {
             file,
             counted: BTreeMap::new(),
             progress: None,
-            is_all_counted: false,
+            scope: scope.to_owned(),
             begun_load: None,
         };
         let mut valid = 0;
@@ -149,7 +148,7 @@ impl Ledger {
             ledger.file.set_len(valid as u64).and_then(|()| ledger.file.seek(SeekFrom::End(0)));
         cut.map_err(|error| Failure::file(path, &error))?;
         if valid == 0 {
-            ledger.write(&[LedgerEntry::Head { version: VERSION, scope: scope.to_owned() }])?;
+            ledger.write_head()?;
         }
         Ok(ledger)
     }
@@ -159,13 +158,9 @@ impl Ledger {
         self.progress
     }
 
-    pub(super) fn has_counted(&self) -> bool {
-        self.is_all_counted || self.counted.keys().any(|id| !id.sets)
-    }
-
     /// Returns whether a counter operation of the line with this number may have been sent.
     pub(super) fn has_counted_line(&self, line: u64) -> bool {
-        let first = CountId { line, hash: [0; 16], index: 0, sets: false };
+        let first = CountId { line, hash: [0; 16], index: 0 };
         self.counted.range(first..).next().is_some_and(|(id, _)| id.line == line)
     }
 
@@ -176,7 +171,7 @@ impl Ledger {
 
     /// Returns the state of an operation.
     pub(super) fn counted(&self, id: &CountId) -> Option<&Counted> {
-        if self.is_all_counted && !id.sets { Some(&Counted::Done) } else { self.counted.get(id) }
+        self.counted.get(id)
     }
 
     pub(super) const fn begun_load(&self) -> Option<BegunLoad> {
@@ -187,12 +182,6 @@ impl Ledger {
     pub(super) fn begin_load(&mut self, begun: BegunLoad) -> Result<(), Failure> {
         self.begun_load = Some(begun);
         self.write(&[LedgerEntry::BegunLoad(begun)])
-    }
-
-    /// Marks all additions of the input as done.
-    pub(super) fn note_all_counted(&mut self) -> Result<(), Failure> {
-        self.is_all_counted = true;
-        self.write(&[LedgerEntry::AllCounted])
     }
 
     /// Stores operations before they are sent.
@@ -229,16 +218,24 @@ impl Ledger {
         self.write(&[LedgerEntry::Settled(*progress)])
     }
 
-    /// Marks the import as complete, so that the next one starts at the beginning.
-    pub(super) fn finish(&mut self) -> Result<(), Failure> {
+    /// Lets the import go on at its first line. Its operations stay known.
+    pub(super) fn rewind(&mut self) -> Result<(), Failure> {
         self.write(&[LedgerEntry::Finished])
     }
 
-    /// Forgets the acknowledged operations that set counters, so that the next import sets them
+    /// Forgets the import, so that the next one starts at the beginning, and sets its counters
     /// again.
-    pub(super) fn clear(&mut self) -> Result<(), Failure> {
-        self.apply_entry(LedgerEntry::Cleared, None);
-        self.write(&[LedgerEntry::Cleared])
+    pub(super) fn finish(&mut self) -> Result<(), Failure> {
+        self.counted.clear();
+        self.progress = None;
+        self.begun_load = None;
+        let emptied = self.file.set_len(0).and_then(|()| self.file.rewind());
+        emptied.map_err(|error| Failure::file(&self.path, &error))?;
+        self.write_head()
+    }
+
+    fn write_head(&mut self) -> Result<(), Failure> {
+        self.write(&[LedgerEntry::Head { version: VERSION, scope: self.scope.clone() }])
     }
 
     /// Applies an entry to the state in memory; `None` if the file belongs to another import.
@@ -258,10 +255,8 @@ impl Ledger {
             (LedgerEntry::Settled(progress), None) => self.progress = Some(progress),
             (LedgerEntry::Finished, None) => self.progress = None,
             (LedgerEntry::BegunLoad(begun), None) => self.begun_load = Some(begun),
-            (LedgerEntry::AllCounted, None) => self.is_all_counted = true,
-            (LedgerEntry::Cleared, None) => {
-                self.counted.retain(|id, counted| !id.sets || *counted != Counted::Done)
-            }
+            (LedgerEntry::AllCounted, None) => {}
+            (LedgerEntry::Cleared, None) => self.counted.clear(),
         }
         Some(())
     }
@@ -282,10 +277,7 @@ impl Ledger {
         let needs_sync = entries.iter().any(|entry| {
             matches!(
                 entry,
-                LedgerEntry::Head { .. }
-                    | LedgerEntry::Bound(..)
-                    | LedgerEntry::BegunLoad(_)
-                    | LedgerEntry::AllCounted
+                LedgerEntry::Head { .. } | LedgerEntry::Bound(..) | LedgerEntry::BegunLoad(_)
             )
         });
         let written = file
@@ -311,7 +303,7 @@ mod tests {
     use crate::connection::samples::bound;
 
     fn id(line: u64) -> CountId {
-        CountId { line, hash: [7; 16], index: 0, sets: true }
+        CountId { line, hash: [7; 16], index: 0 }
     }
 
     #[test]
@@ -334,20 +326,17 @@ mod tests {
             None,
             "another line has the same number"
         );
-        ledger.finish().unwrap();
+        ledger.rewind().unwrap();
         drop(ledger);
 
         let mut ledger = Ledger::open(&path, "here").unwrap();
         assert_eq!(ledger.progress(), None);
         assert_eq!(ledger.counted(&id(1)), Some(&Counted::Done));
-        let addition = CountId { sets: false, ..id(3) };
-        ledger.done(&[addition]).unwrap();
-        ledger.clear().unwrap();
+        ledger.finish().unwrap();
         drop(ledger);
 
         let ledger = Ledger::open(&path, "here").unwrap();
-        assert!(ledger.counted(&id(1)).is_none() && ledger.counted(&id(2)).is_some());
-        assert_eq!(ledger.counted(&addition), Some(&Counted::Done));
+        assert!(ledger.counted(&id(1)).is_none() && ledger.counted(&id(2)).is_none());
     }
 
     #[test]

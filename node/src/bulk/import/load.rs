@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use super::apply::{Applier, PAUSE_FIRST, PAUSE_LONGEST};
 use super::ledger::BegunLoad;
 use super::lines::LineSet;
-use super::plan::{Counters, ImportStep, ValuesAs};
+use super::plan::{ImportStep, OtherTypes, ValuesAs};
 use super::{CONTINUE_HINT, RETRY_FOR, documents, expiry, is_transient};
 use crate::terminal::failure::Failure;
 
@@ -111,7 +111,7 @@ fn row_of(applier: &Applier<'_>, author: &LoadAuthor, mut record: JsonRecord) ->
     }
 
     let mut steps =
-        options.values.record_steps(&record, &View::Absent, conflict, Counters::Add).ok()?;
+        options.values.record_steps(&record, &View::Absent, conflict, OtherTypes::Refused).ok()?;
     steps.sort_by_key(|step| step.stage);
     let object = author.object(steps.iter().map(ImportStep::operation))?;
     Some(LoadRow { collection: place.collection, key: place.key, object: object.encode() })

@@ -28,16 +28,6 @@ pub(super) fn has_siblings(view: &View) -> bool {
     fields.values().flatten().any(has_siblings)
 }
 
-/// Returns whether there is a counter at any depth.
-pub(super) fn has_counter(view: &View) -> bool {
-    match view {
-        View::Counter(_) => true,
-        View::Map(fields) => fields.values().flatten().any(has_counter),
-        View::Conflict(views) => views.iter().any(has_counter),
-        View::Absent | View::Flag(_) | View::Register { .. } | View::Set(_) => false,
-    }
-}
-
 /// Returns whether a limit that a write has met is due to the record itself, not to other content
 /// of its key.
 pub(super) fn exceeds_alone(record: &View, current: &View) -> bool {

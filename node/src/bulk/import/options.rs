@@ -7,7 +7,7 @@ use shoal_server::json::record::JsonRecord;
 
 use super::Args;
 use super::formats::LineForm;
-use super::plan::{Counters, ValuesAs};
+use super::plan::{OtherTypes, ValuesAs};
 
 #[derive(Clone)]
 pub(crate) struct ImportOptions {
@@ -21,7 +21,7 @@ pub(crate) struct ImportOptions {
     /// Whether the input has the format of an export, and is not made of a user's rows.
     pub(super) has_records: bool,
 
-    pub(super) counters: Counters,
+    other_types: OtherTypes,
     pub(super) values: ValuesAs,
     /// Whether a key also loses the content that its record lacks.
     pub(super) is_exact: bool,
@@ -41,12 +41,12 @@ pub(crate) struct ImportOptions {
 
 impl ImportOptions {
     pub(super) fn of_import(args: &Args, form: LineForm) -> Self {
-        let values = if args.documents {
-            ValuesAs::Documents
+        let (values, other_types) = if args.documents {
+            (ValuesAs::Documents, OtherTypes::Replaced)
         } else if args.as_siblings {
-            ValuesAs::Siblings
+            (ValuesAs::Siblings, OtherTypes::Kept)
         } else {
-            ValuesAs::Replacements
+            (ValuesAs::Replacements, OtherTypes::Refused)
         };
         Self {
             form,
@@ -54,7 +54,7 @@ impl ImportOptions {
             collection: args.collection.clone().map(Bytes::from),
             is_strict: args.strict,
             has_records: args.input.columns.keys.is_empty(),
-            counters: if args.documents { Counters::Set } else { Counters::Add },
+            other_types,
             values,
             is_exact: false,
             condition: if args.if_absent { Condition::Absent } else { Condition::Always },
@@ -73,7 +73,7 @@ impl ImportOptions {
             collection: None,
             is_strict: false,
             has_records: true,
-            counters: Counters::Add,
+            other_types: OtherTypes::Refused,
             values: ValuesAs::Replacements,
             is_exact: false,
             condition: Condition::Always,
@@ -84,15 +84,14 @@ impl ImportOptions {
         }
     }
 
-    /// Sets existing counters to the record's value instead of adding it. A restore over existing
-    /// data needs that, or it would add the saved count to the present one.
-    pub(crate) fn setting_counters(self) -> Self {
-        Self { counters: Counters::Set, ..self }
+    /// Replaces fields whose type has changed, as a restore over existing data must.
+    pub(crate) fn replacing_types(self) -> Self {
+        Self { other_types: OtherTypes::Replaced, ..self }
     }
 
     /// Makes each key equal to its record, also by removing content.
     pub(crate) fn exact(self) -> Self {
-        Self { is_exact: true, ..self.setting_counters() }
+        Self { is_exact: true, ..self.replacing_types() }
     }
 
     /// Returns the record of a line; `None` for an obsolete row.
@@ -111,10 +110,10 @@ impl ImportOptions {
         if self.without_expiry { self.saved_at } else { now }
     }
 
-    /// Returns the effect of a record on counters. An import that replaces values also sets the
-    /// numbers of documents.
-    pub(super) fn counters_of(&self, record: &JsonRecord) -> Counters {
+    /// Returns the effect of a record on fields of other types. An import that replaces values also
+    /// replaces those fields of documents.
+    pub(super) fn other_types_of(&self, record: &JsonRecord) -> OtherTypes {
         let replaces = !self.is_restore && self.values == ValuesAs::Replacements;
-        if replaces && record.lifetime.is_some() { Counters::Set } else { self.counters }
+        if replaces && record.lifetime.is_some() { OtherTypes::Replaced } else { self.other_types }
     }
 }

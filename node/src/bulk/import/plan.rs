@@ -2,7 +2,8 @@
 //!
 //! An import adds and replaces, but never removes what the record does not mention: existing
 //! elements and fields stay, as do concurrent values of other clients. A register that already has
-//! the record's values is not written. Only `--documents` replaces whole documents.
+//! the record's values is not written. A counter is set by adding the difference. Only
+//! `--documents` replaces whole documents.
 //! A *step* is one operation. Steps are sent in *stages*, so that a later stage gets later
 //! timestamps. An *edit* is a counter addition or a set change on a field that holds a JSON number
 //! or array, which is its *base*. The *marker* is the hidden field that says that a document
@@ -52,13 +53,15 @@ impl<'a> ImportStep<'a> {
     }
 }
 
-/// The effect of a record on an existing counter.
+/// The effect of a record on the other types that a field now has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Counters {
-    /// The record's value is added to the counter.
-    Add,
-    /// The counter is set to the record's value.
-    Set,
+pub(super) enum OtherTypes {
+    /// The record is not imported.
+    Refused,
+    /// The field loses its content, and gets that of the record.
+    Replaced,
+    /// As `Refused`. And where values become siblings, the counter beside them stays.
+    Kept,
 }
 
 /// How the values of records are written.
@@ -81,9 +84,9 @@ impl ValuesAs {
         record: &'a JsonRecord,
         current: &View,
         conflict: Conflict,
-        counters: Counters,
+        other_types: OtherTypes,
     ) -> Result<Vec<ImportStep<'a>>, String> {
-        let mut steps = self.steps(&record.view, current, conflict, counters)?;
+        let mut steps = self.steps(&record.view, current, conflict, other_types)?;
         let Some(lifetime) = record.lifetime else { return Ok(steps) };
 
         let is_new = *current == View::Absent;
@@ -112,10 +115,10 @@ impl ValuesAs {
         record: &'a View,
         current: &View,
         conflict: Conflict,
-        counters: Counters,
+        other_types: OtherTypes,
     ) -> Result<Vec<ImportStep<'a>>, String> {
         if self == Self::Documents && plain_fields_count(record).is_some() && record != current {
-            let mut fields = steps(record, &View::Absent, conflict, counters)?;
+            let mut fields = steps(record, &View::Absent, conflict, other_types)?;
             fields.retain(|step| !step.path.is_empty());
             let rest = fields.split_off(fields.len().min(PATCH_PARTS_MAX));
             let mut steps =
@@ -124,7 +127,7 @@ impl ValuesAs {
             return Ok(steps);
         }
 
-        let steps = steps(record, current, conflict, counters)?;
+        let steps = steps(record, current, conflict, other_types)?;
         if let (View::Map(_), View::Absent, 2..=PATCH_PARTS_MAX) = (record, current, steps.len())
             && !has_several_types(record)
             && steps.iter().map(|step| step.operation().bytes_count()).sum::<usize>()
@@ -176,11 +179,11 @@ pub(super) fn steps<'a>(
     record: &'a View,
     current: &View,
     conflict: Conflict,
-    counters: Counters,
+    other_types: OtherTypes,
 ) -> Result<Vec<ImportStep<'a>>, String> {
     let mut planner = Planner {
         conflict,
-        counters,
+        other_types,
         is_mixed: has_several_types(record),
         counts: 0,
         order: TypeOrder::default(),
@@ -209,7 +212,7 @@ pub(super) fn steps<'a>(
 
 struct Planner<'a> {
     conflict: Conflict,
-    counters: Counters,
+    other_types: OtherTypes,
     /// Whether the record has several types somewhere. No patch can write it then, because a patch
     /// removes other types.
     is_mixed: bool,
@@ -246,8 +249,11 @@ impl<'a> Planner<'a> {
             .zip(values_in(records))
             .is_some_and(|(old, new)| !are_equal(old, new, path));
         let keeps_types = !path.is_empty() || self.conflict != Conflict::Siblings;
+        let adds_siblings =
+            self.other_types == OtherTypes::Kept && self.conflict == Conflict::Siblings;
         let stays = |one: &View| match one {
             View::Register { .. } => true,
+            View::Counter(_) if adds_siblings => true,
             View::Set(_) | View::Counter(_) => keeps_types && path.is_empty(),
             View::Absent | View::Flag(_) | View::Map(_) | View::Conflict(_) => keeps_types,
         };
@@ -286,11 +292,11 @@ impl<'a> Planner<'a> {
             && let [value] = &values[..]
             && let Some(base) = as_base_of(value, record)
             // A counter or set that is restored must not end when its base expires.
-            && !(self.counters == Counters::Set && value.expires_at.is_some())
+            && !(self.other_types == OtherTypes::Replaced && value.expires_at.is_some())
         {
             return self.plan(record, path, Some(&base));
         }
-        if self.counters == Counters::Set && check_types(records, current).is_err() {
+        if self.other_types == OtherTypes::Replaced && check_types(records, current).is_err() {
             return self.retype(records, path);
         }
         self.place(records, path, current)
@@ -408,22 +414,17 @@ impl<'a> Planner<'a> {
         path: &Rc<[&'a str]>,
         current: Option<&View>,
     ) -> Result<(), String> {
-        let known = if let (Counters::Set, Some(View::Counter(known))) = (self.counters, current) {
-            *known
-        } else {
-            0
-        };
+        let known = if let Some(View::Counter(known)) = current { *known } else { 0 };
         let Some(difference) = difference(value, known) else {
             return Err(format!(
                 "error[limit]: no addition sets a counter from {known} to {value}; delete it first"
             ));
         };
         let by = match (difference, current) {
-            (0, Some(_)) if self.counters == Counters::Set => [0, 0],
+            (0, Some(_)) => [0, 0],
             // A counter with the value 0 differs from an absent one, and adding 0 would not create
-            // it. So this adds 1 and then -1. An existing counter may hold only the first of the
-            // two, so the ledger decides which are still due.
-            (0, _) => [1, -1],
+            // it. So this adds 1 and then -1.
+            (0, None) => [1, -1],
             // A retry after that first addition must give the second one the same `count_index` as
             // before.
             (-1, _) if value == 0 => [0, -1],
@@ -541,13 +542,17 @@ mod tests {
     }
 
     /// Returns the operations, each with its index if it counts.
-    fn planned(record: &View, current: &View, counters: Counters) -> Vec<(Option<u32>, Operation)> {
-        let steps = steps(record, current, Conflict::Siblings, counters).unwrap();
+    fn planned(
+        record: &View,
+        current: &View,
+        other_types: OtherTypes,
+    ) -> Vec<(Option<u32>, Operation)> {
+        let steps = steps(record, current, Conflict::Siblings, other_types).unwrap();
         steps.iter().map(|step| (step.count_index, step.operation())).collect()
     }
 
     fn siblings(record: &View, current: &View) -> Vec<(Option<u32>, Operation)> {
-        planned(record, current, Counters::Add)
+        planned(record, current, OtherTypes::Refused)
     }
 
     #[test]
@@ -556,8 +561,10 @@ mod tests {
         let map = View::Map([("a".into(), vec![View::Register { values }])].into());
         let empty = View::Map(SortedMap::new());
         let marker = |record: &View, current: &View, conflict| {
-            let first =
-                steps(record, current, conflict, Counters::Add).unwrap().remove(0).operation();
+            let first = steps(record, current, conflict, OtherTypes::Refused)
+                .unwrap()
+                .remove(0)
+                .operation();
             matches!(&first, Operation::Patch(patch) if patch.is_whole())
                 .then(|| first.value().unwrap().expires_at)
         };
@@ -590,7 +597,8 @@ mod tests {
         ];
         assert_eq!(siblings(&register(&["1", "2"]), &register(&["1"])), expected);
         let refused =
-            steps(&register(&["1", "2"]), &View::Absent, Conflict::Lww, Counters::Add).unwrap_err();
+            steps(&register(&["1", "2"]), &View::Absent, Conflict::Lww, OtherTypes::Refused)
+                .unwrap_err();
         assert!(refused.contains("keeps one"), "{refused}");
     }
 
@@ -608,7 +616,7 @@ mod tests {
             View::Map([("a".to_owned(), vec![register(&["1"])]), ("b".to_owned(), vec![b])].into())
         };
         let count = |values: ValuesAs, record: &View, current: &View, conflict| {
-            values.steps(record, current, conflict, Counters::Add).unwrap().len()
+            values.steps(record, current, conflict, OtherTypes::Refused).unwrap().len()
         };
         let plain = map(register(&["2"]));
         for conflict in [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins] {
@@ -636,25 +644,22 @@ mod tests {
         let map = View::Map(SortedMap::from([("n".to_owned(), vec![View::Counter(3)])]));
         let path: Path = vec!["n".into()];
         let expected = nested::wrap(&path, Operation::CounterAdd { by: 3 });
-        assert_eq!(siblings(&map, &map), [(Some(0), expected)]);
+        assert_eq!(siblings(&map, &View::Absent), [(Some(0), expected)]);
+        assert_eq!(siblings(&map, &map), []);
         let count = |number, by| (Some(number), Operation::CounterAdd { by });
         assert_eq!(
             siblings(&View::Counter(0), &View::Absent),
             [count(0, 1), count(1, -1)],
             "zero is not absent"
         );
-        assert_eq!(
-            siblings(&View::Counter(0), &View::Counter(1)),
-            [count(0, 1), count(1, -1)],
-            "a retry ends the pair"
-        );
     }
 
     #[test]
     fn a_field_is_restored_after_it_has_changed_between_a_base_and_a_counter_or_set() {
         let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
-        let restored =
-            |record: View, current: View| planned(&map(record), &map(current), Counters::Set);
+        let restored = |record: View, current: View| {
+            planned(&map(record), &map(current), OtherTypes::Replaced)
+        };
         let path: Path = vec!["f".into()];
 
         let addition = nested::wrap(&path, Operation::CounterAdd { by: -2 });
@@ -672,14 +677,15 @@ mod tests {
             Operation::Patch(Patch::new(vec![(vec!["f".into()], Operation::Delete)]).unwrap());
         for (record, json) in [(View::Counter(1), "1"), (View::Set(vec![Element::Int(1)]), "[1]")] {
             let values = vec![Value { expires_at: Some(WallTime(7)), ..Value::json(json) }];
-            let steps = planned(&map(record), &map(View::Register { values }), Counters::Set);
+            let steps =
+                planned(&map(record), &map(View::Register { values }), OtherTypes::Replaced);
             assert_eq!((&steps[0].1, steps.len()), (&removal, 2));
         }
     }
 
     #[test]
     fn setting_a_counter_adds_the_difference() {
-        let set = |value, current| planned(&View::Counter(value), &current, Counters::Set);
+        let set = |value, current| planned(&View::Counter(value), &current, OtherTypes::Replaced);
         let count = |number, by| (Some(number), Operation::CounterAdd { by });
         assert_eq!(set(5, View::Counter(7)), [count(0, -2)]);
         assert_eq!(set(7, View::Counter(7)), []);
@@ -695,11 +701,12 @@ mod tests {
     fn a_counter_that_no_addition_can_set_is_refused() {
         for (wanted, shown) in [(-1_000, i64::MAX - 1), (5, i64::MAX), (-5, i64::MIN)] {
             let wanted = View::Counter(wanted);
-            let refused = steps(&wanted, &View::Counter(shown), Conflict::Lww, Counters::Set);
+            let refused =
+                steps(&wanted, &View::Counter(shown), Conflict::Lww, OtherTypes::Replaced);
             assert!(refused.unwrap_err().contains("[limit]"), "{shown}");
         }
         let most = View::Counter(i64::MAX);
-        assert_eq!(planned(&most, &most, Counters::Set), []);
+        assert_eq!(planned(&most, &most, OtherTypes::Replaced), []);
     }
 
     /// The ledger identifies a counter operation by its number, so a changed number would count
@@ -714,15 +721,17 @@ mod tests {
         let numbers = |steps: &[(Option<u32>, Operation)]| {
             steps.iter().map(|(index, _)| index.unwrap()).collect()
         };
-        let before: Vec<u32> = numbers(&planned(&counters(0, 5), &View::Absent, Counters::Set));
-        let after: Vec<u32> = numbers(&planned(&counters(0, 5), &counters(0, 0), Counters::Set));
+        let before: Vec<u32> =
+            numbers(&planned(&counters(0, 5), &View::Absent, OtherTypes::Replaced));
+        let after: Vec<u32> =
+            numbers(&planned(&counters(0, 5), &counters(0, 0), OtherTypes::Replaced));
         assert_eq!((&before[..], &after[..]), (&[0, 1, 2][..], &[2][..]));
     }
 
     #[test]
     fn a_record_of_another_type_is_refused_with_its_error_code() {
         let refused = |record: &View, current: &View| {
-            steps(record, current, Conflict::Siblings, Counters::Add).unwrap_err()
+            steps(record, current, Conflict::Siblings, OtherTypes::Refused).unwrap_err()
         };
         assert!(refused(&View::Counter(1), &View::Flag(true)).contains("[wrong_type]"));
         let several = View::Conflict(vec![View::Flag(true), View::Counter(1)]);
@@ -734,7 +743,7 @@ mod tests {
         let map = |views: Vec<View>| View::Map([("f".to_owned(), views)].into());
         let stages = |record: &View, current: &View| -> Vec<(u32, bool)> {
             let steps = ValuesAs::Replacements
-                .steps(record, current, Conflict::Lww, Counters::Set)
+                .steps(record, current, Conflict::Lww, OtherTypes::Replaced)
                 .unwrap();
             steps.iter().map(|step| (step.stage, step.is_hidden)).collect()
         };
@@ -761,15 +770,15 @@ mod tests {
         let map = |sum, json| {
             View::Map([("f".to_owned(), vec![View::Counter(sum), register(&[json])])].into())
         };
-        let additions = |current: View, counters| -> Vec<Option<i64>> {
-            planned(&map(3, "true"), &current, counters)
+        let additions = |current: View, other_types| -> Vec<Option<i64>> {
+            planned(&map(3, "true"), &current, other_types)
                 .iter()
                 .map(|(_, operation)| operation.counter_by())
                 .collect()
         };
-        assert_eq!(additions(map(3, "true"), Counters::Add), [Some(3)]);
-        assert_eq!(additions(map(2, "true"), Counters::Set), [Some(1)]);
-        assert_eq!(additions(map(2, "false"), Counters::Set), [Some(3), None]);
+        assert_eq!(additions(map(3, "true"), OtherTypes::Refused), []);
+        assert_eq!(additions(map(2, "true"), OtherTypes::Replaced), [Some(1)]);
+        assert_eq!(additions(map(2, "false"), OtherTypes::Replaced), [Some(3), None]);
     }
 
     #[test]
@@ -777,8 +786,8 @@ mod tests {
         let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
         let record = map(register(&["1", "2"]));
         // The values, and the reset of the additions that would apply to the second one.
-        assert_eq!(planned(&record, &map(register(&["2", "1"])), Counters::Set).len(), 3);
-        assert_eq!(planned(&record, &map(View::Flag(true)), Counters::Set).len(), 3);
+        assert_eq!(planned(&record, &map(register(&["2", "1"])), OtherTypes::Replaced).len(), 3);
+        assert_eq!(planned(&record, &map(View::Flag(true)), OtherTypes::Replaced).len(), 3);
     }
 
     #[test]
@@ -793,7 +802,7 @@ mod tests {
                     &record,
                     &View::Absent,
                     conflict,
-                    Counters::Add,
+                    OtherTypes::Refused,
                 );
                 let first = steps.unwrap()[0].operation();
                 assert_eq!(first.value().unwrap().expires_at, expires_at);
@@ -815,10 +824,10 @@ mod tests {
         let number = map(register(&["1"]));
         let object = map(map(register(&["1"])));
         let write = || Operation::Replace { value: Value::json("1") };
-        assert_eq!(planned(&number, &object, Counters::Set), [patch(1, write())]);
-        assert_eq!(planned(&object, &number, Counters::Set), [patch(2, write())]);
+        assert_eq!(planned(&number, &object, OtherTypes::Replaced), [patch(1, write())]);
+        assert_eq!(planned(&object, &number, OtherTypes::Replaced), [patch(2, write())]);
         assert_eq!(
-            planned(&map(View::Counter(1)), &object, Counters::Set)[0],
+            planned(&map(View::Counter(1)), &object, OtherTypes::Replaced)[0],
             patch(1, Operation::Delete)
         );
     }
@@ -830,7 +839,7 @@ mod tests {
             Operation::Patch(Patch::new(vec![(vec!["f".into()], Operation::Delete)]).unwrap());
         for (elements_count, steps_count) in [(1, 2), (300, 3)] {
             let set = View::Set((0..elements_count).map(Element::Int).collect());
-            let steps = planned(&map(set), &map(register(&["true"])), Counters::Set);
+            let steps = planned(&map(set), &map(register(&["true"])), OtherTypes::Replaced);
             assert_eq!((&steps[0].1, steps.len()), (&removal, steps_count));
         }
     }

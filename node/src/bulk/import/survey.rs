@@ -12,7 +12,7 @@ use shoal_server::json::record::JsonRecord;
 use super::formats::LineForm;
 use super::formats::columns::{Columns, ObjectMembers};
 use super::{Args, hash};
-use crate::terminal::output::{excerpt, plural_as};
+use crate::terminal::output::{excerpt, note, plural_as};
 
 /// What the records of an import have shown so far.
 pub(super) struct InputSurvey {
@@ -97,7 +97,7 @@ impl InputSurvey {
     }
 
     /// Returns the notes for the user.
-    pub(super) fn notes(&self) -> Vec<String> {
+    pub(super) fn print_notes(&self) {
         let unit = self.unit;
         let repeated = self.first_repeated_line.map(|line| {
             let bound = if self.has_all_keys { "" } else { "at least " };
@@ -115,7 +115,7 @@ impl InputSurvey {
             let name = excerpt(name, NAME_CHARS);
             format!("note: column `{name}` stays {LITERAL}; --type {name}=set or --type {name}=json reads its items")
         });
-        repeated.into_iter().chain(mixed).chain(literals).collect()
+        repeated.into_iter().chain(mixed).chain(literals).for_each(note);
     }
 }
 
@@ -129,7 +129,7 @@ fn json_of(view: &View) -> Option<&[u8]> {
 }
 
 const LITERAL: &str = "text in braces";
-const EFFECT: &str = "writing such a record replaces values, and adds to counters and sets";
+const EFFECT: &str = "writing such a record replaces values and counters, and adds to sets";
 /// The hashes of so many keys take about 100 MiB.
 const KEYS_COUNT_MAX: usize = 4_000_000;
 /// Most columns whose types are tracked, because JSON objects can have new members without end.

@@ -126,50 +126,32 @@ fn type_conflicts_siblings_and_wide_documents_are_imported_in_their_order() {
 }
 
 #[test]
-fn importing_a_file_twice_counts_nothing_twice() {
-    let dev = Dev::start();
-    let file = dev.place.write("records.ndjson", &records());
-    dev.run(&["import", "app", &file]).ok();
-    let once = dev.run(&["export", "app"]).ok();
-    dev.run(&["counter", "add", "app/n/100", "1000"]).ok();
-    dev.run(&["import", "app", &file]).ok();
-    assert_eq!(
-        dev.run(&["counter", "get", "app/n/100"]).ok(),
-        "1095\n",
-        "additions of other clients stay"
-    );
-    dev.run(&["counter", "add", "app/n/100", "-1000"]).ok();
-    let twice = dev.run(&["export", "app"]).ok();
-    assert_eq!(sorted(&once), sorted(&twice));
-}
+fn each_import_sets_the_counters_of_its_file_and_removes_nothing() {
+    let dev = Dev::start_one();
+    let ok = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>()).ok();
+    let lines = [
+        r#"{"collection":"c","key":"map","type":"map","value":{"n":{"type":"counter","value":0}}}"#,
+        r#"{"collection":"c","key":"sold","type":"counter","value":42}"#,
+    ];
+    dev.place.write("file", &lines.join("\n"));
+    let expected = "map\t{\"n\":0}\nsold\t42\n";
 
-#[test]
-fn content_counts_once_even_if_imported_as_a_file_and_as_a_stream() {
-    let dev = Dev::start();
-    let text = "{\"collection\":\"n\",\"key\":\"a\",\"type\":\"counter\",\"value\":7}\n";
-    let a = || dev.run(&["counter", "get", "app/n/a"]).ok();
-    for _ in 0..2 {
-        let done = dev.place.run_with(&["import", "app"], text.as_bytes());
-        assert!(done.err.contains("imported 1 record into"), "{done:?}");
-        done.ok();
-        assert_eq!(a(), "7\n");
+    ok("import new file --create --conflict siblings");
+    for options in ["", " --resume progress", " --as-siblings"] {
+        for change in [
+            "count new/c",
+            "counter add new/c/sold 5",
+            "patch new/c/map --add n=2",
+            "clear new/c --yes",
+        ] {
+            ok(change);
+            ok(&format!("import new file{options}"));
+            assert_eq!(ok("scan new/c"), expected, "{change}{options}");
+        }
     }
-    let file = dev.place.write("one.ndjson", text);
-    dev.run(&["import", "app", &file]).ok();
-    assert_eq!(a(), "7\n", "the file has the stream's content");
-
-    let longer = format!("{text}\n{text}");
-    dev.place.run_with(&["import", "app", "-"], longer.as_bytes()).ok();
-    assert_eq!(a(), "21\n", "different content, in which two lines are equal");
-    let other = ["import", "app", "--collection", "m"];
-    dev.place.run_with(&other, text.as_bytes()).ok();
-    assert_eq!(a(), "28\n", "another collection");
-    for _ in 0..2 {
-        dev.place.run_with(&["import", "app", "--resume", "mine"], text.as_bytes()).ok();
-        assert_eq!(a(), "35\n", "another file for the progress");
-    }
-    let kept = std::fs::read_dir(dev.place.path("state/shoal/imports")).unwrap().count();
-    assert_eq!(kept, 3, "only progress is stored, no content");
+    ok("patch new/c/map --add other=1");
+    ok("import new file");
+    assert_eq!(ok("scan new/c"), expected.replace("0}", "0,\"other\":1}"));
 }
 
 #[test]
@@ -325,7 +307,7 @@ fn an_imported_sibling_takes_no_edits_in_a_field_that_also_shows_a_counter_or_a_
     import(fields(json!([1]), json!([10, "x"]), 3, json!(["x", ["a", "b"]]))).ok();
     dev.run(&["patch", "app/c/k", "--add", "n=-3", "--set-remove", "tags=a"]).ok();
 
-    let wanted = fields(json!([1, 2]), json!([7, "x", 20]), 4, json!(["x", ["b"], ["a"]]));
+    let wanted = fields(json!([1, 2]), json!([7, "x", 20]), 1, json!(["x", ["b"], ["a"]]));
     for _ in 0..2 {
         import(fields(json!([2]), json!([20]), 1, json!([["a"]]))).ok();
         assert_eq!(shown()["value"], wanted);

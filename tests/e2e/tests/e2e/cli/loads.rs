@@ -38,7 +38,7 @@ fn a_first_import_stores_and_reports_what_an_ordinary_one_does() {
         let ordinary = format!("ordinary-{conflict}");
         dev.run(&["keyspace", "create", &ordinary, "--conflict", conflict]).ok();
 
-        // The second import must not add the counters again.
+        // The second import finds all keys there.
         for create in [&["--create", "--conflict", conflict][..], &[]] {
             let expected = dev.run(&["--json", "import", &ordinary, &file]);
             let loaded = dev.run(&[&["--json", "import", conflict, &file], create].concat());
