@@ -47,6 +47,10 @@ pub(crate) struct Args {
     /// Without --select, the rows are read twice, first to find the columns.
     #[arg(long, group = "form")]
     csv: bool,
+    /// With --csv, write each string as it is stored, for a database [default: one that a
+    /// spreadsheet would take for a formula gets an apostrophe].
+    #[arg(long, conflicts_with = "plain", requires = "form")]
+    exact_strings: bool,
     /// With --plain or --csv, print only these fields, as in title,customer.city. Can be repeated.
     #[arg(long, value_name = "PATH[,PATH...]", value_parser = FieldPath::parse_list, requires = "form")]
     select: Vec<PathList>,
@@ -166,7 +170,8 @@ async fn copy(
         };
         let has_collection = keyspace.info().spec.layout == KeyspaceLayout::Collection
             && !args.rows.is_one_collection();
-        let header = state.csv.insert(CsvLayout { has_collection, columns }).header();
+        let layout = CsvLayout { has_collection, has_exact_strings: args.exact_strings, columns };
+        let header = state.csv.insert(layout).header();
         state.write(&header, target)?;
     }
 
@@ -229,9 +234,9 @@ async fn find_columns(source: &ExportSource) -> Result<FieldColumns, Failure> {
 
 impl ExportState {
     fn of(args: &Args, keyspace: &Keyspace) -> Self {
-        let Args { plain, csv, select, output: _, filter, rows } = args;
+        let Args { plain, csv, exact_strings, select, output: _, filter, rows } = args;
         let id = keyspace.info().id;
-        let subject = format!("{id} {plain} {csv} {select:?} {filter:?} {rows:?}");
+        let subject = format!("{id} {plain} {csv} {exact_strings} {select:?} {filter:?} {rows:?}");
         Self { subject, ..Self::default() }
     }
 

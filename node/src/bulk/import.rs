@@ -23,6 +23,7 @@ mod ledger;
 mod lines;
 mod load;
 mod merged;
+mod notes;
 mod options;
 mod plan;
 mod preview;
@@ -154,10 +155,12 @@ pub(crate) async fn run(
             return preview::run(&args, &keyspace, client.time(), out);
         }
         (Some(keyspace), Some(ledger)) => {
-            let Input { lines, form } = Input::stream(&args)?;
+            let Input { lines, form, notes } = Input::stream_checked(&args)?;
             let options = ImportOptions::of_import(&args, form);
             let importer = Importer { connect: connect.clone(), client, keyspace, options };
-            import_lines(&args, &importer, ledger, lines, None).await?
+            let counts = import_lines(&args, &importer, ledger, lines, None).await?;
+            notes.print(form.unit);
+            counts
         }
         (existing, _) => import_checked(&args, connect, client, existing).await?,
     };
@@ -172,6 +175,7 @@ async fn import_checked(
     existing: Option<Keyspace>,
 ) -> Result<LineCounts, Failure> {
     let input = CheckedInput::open(args)?;
+    input.notes.print(input.form.unit);
     let is_new = existing.is_none();
     let began_at = client.time();
     let keyspace = match existing {

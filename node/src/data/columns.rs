@@ -55,18 +55,23 @@ impl FieldColumns {
 
     /// Returns a cell for each column; `None` where the field is missing or `null`.
     pub(crate) fn cells(&self, json: &str) -> Vec<Option<String>> {
+        self.values(json).iter().map(|value| cell(value.as_ref()?)).collect()
+    }
+
+    /// Returns the JSON for each column; `None` where the field is missing.
+    pub(crate) fn values(&self, json: &str) -> Vec<Option<String>> {
         let members = members(json);
-        let cell = |path: &Vec<String>| match (path.split_first(), &members) {
-            (Some((name, below)), Some(members)) => cell(&at(members.get(name)?.get(), below)?),
-            (None, None) => cell(json),
+        let value = |path: &Vec<String>| match (path.split_first(), &members) {
+            (Some((name, below)), Some(members)) => at(members.get(name)?.get(), below),
+            (None, None) => Some(json.to_owned()),
             (Some(_), None) | (None, Some(_)) => None,
         };
-        self.paths.iter().map(cell).collect()
+        self.paths.iter().map(value).collect()
     }
 }
 
 /// Returns the text of a cell with this JSON; `None` for `null`.
-pub(crate) fn cell(json: &str) -> Option<String> {
+fn cell(json: &str) -> Option<String> {
     // A text with half a surrogate pair is no UTF-8, and so keeps its quotes and escapes.
     serde_json::from_str::<Option<String>>(json).unwrap_or_else(|_| Some(json.to_owned()))
 }

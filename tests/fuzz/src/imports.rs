@@ -92,4 +92,11 @@ const EXAMPLES: &[(&str, &str)] = &[
         "--key _id",
         r#"{"_id":{"$oid":"ab"},"a":[{"$numberInt":"1"},{"$date":"2023-11-14T22:13:20.5+01:00"}]}"#,
     ),
+    ("--key id --decimal comma --encoding latin1", "sep=;\rOrders\rID; n; ok\ra; 1.234,5; TRUE\r"),
+    (
+        "--key id --format cqlsh",
+        r#"id,a
+1,"C:\\\\new,\\n\\xa0\"""#,
+    ),
+    ("--null missing", "collection,key,written_at,n,value.key\nc,'=1,,\"7\",[1]\nc,k,,,\n"),
 ];

@@ -1,15 +1,19 @@
 //! Turns the bytes of an input into UTF-8 without a byte order mark.
 //!
-//! Shape: gzip and zstd are recognized by their first bytes, UTF-16 by its byte order mark.
-//! Everything else passes unchanged. Damaged or truncated input is an error of the read, never a
-//! shorter text.
+//! Shape: gzip and zstd are recognized by their first bytes. The encoding is that of the byte order
+//! mark, or else the named one, or else UTF-8. Damaged or truncated input is an error of the read,
+//! never a shorter text or a replacement character.
 
-use std::io::{self, BufRead, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Cursor, Read};
 
+use encoding_rs::{DecoderResult, Encoding, UTF_8};
 use flate2::read::MultiGzDecoder;
 
 /// Returns the text of an input.
-pub(super) fn text(input: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
+pub(super) fn text(
+    input: Box<dyn Read>,
+    encoding: Option<&'static Encoding>,
+) -> io::Result<Box<dyn Read>> {
     let (head, input) = peek(input)?;
     let input: Box<dyn Read> = match head[..] {
         [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(input)),
@@ -19,32 +23,56 @@ pub(super) fn text(input: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
         _ => input,
     };
 
-    let (head, mut input) = peek(input)?;
-    let (mark_bytes, unit): (usize, Option<Utf16Unit>) = match head[..] {
-        [0xef, 0xbb, 0xbf, ..] => (3, None),
-        [0xff, 0xfe, ..] => (2, Some(u16::from_le_bytes)),
-        [0xfe, 0xff, ..] => (2, Some(u16::from_be_bytes)),
+    // These files would pass as UTF-8 for a while, and then fail with a misleading error.
+    let (head, input) = peek(input)?;
+    match head[..] {
         [b'P', b'K', 3, 4] => {
-            return Err(invalid(
-                "this is a zip archive or a spreadsheet; unpack it, or save it as CSV",
-            ));
+            Err(invalid("this is a zip archive or a spreadsheet; unpack it, or save it as CSV"))
         }
-        [0, ..] | [_, 0, ..] => {
-            return Err(invalid(
-                "this is not text, or UTF-16 without a byte order mark; convert it to UTF-8",
-            ));
-        }
-        _ => (0, None),
-    };
-    input.read_exact(&mut [0; 3][..mark_bytes])?;
-    Ok(match unit {
-        Some(unit) => Box::new(pieces(utf16(input, unit))),
-        None => input,
-    })
+        [0, ..] | [_, 0, ..] if encoding.is_none() => Err(invalid(
+            "this is not text, or UTF-16 without a byte order mark; for that, use --encoding utf-16le or utf-16be",
+        )),
+        _ => Ok(Box::new(decoded(input, encoding.unwrap_or(UTF_8)))),
+    }
 }
 
-/// Makes a unit of UTF-16 from two bytes.
-type Utf16Unit = fn([u8; 2]) -> u16;
+/// Parses `--encoding`.
+pub(super) fn encoding_named(label: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(label.as_bytes())
+        .ok_or("expected a name such as windows-1252, iso-8859-2, shift_jis or utf-16le")
+}
+
+/// Decodes a stream. `encoding_rs_io` does that, too, but it replaces invalid bytes in silence.
+fn decoded(input: impl Read, encoding: &'static Encoding) -> impl Read {
+    let mut input = BufReader::new(input);
+    let mut decoder = encoding.new_decoder();
+    let mut feeds_count = 0;
+    let mut returns_count = 0;
+    let mut has_ended = false;
+    pieces(move || {
+        if has_ended {
+            return Ok(None);
+        }
+        let bytes = input.fill_buf()?;
+        has_ended = bytes.is_empty();
+        let mut text = String::with_capacity(PIECE_BYTES);
+        let (result, read) =
+            decoder.decode_to_string_without_replacement(bytes, &mut text, has_ended);
+        input.consume(read);
+
+        feeds_count += text.matches('\n').count();
+        returns_count += text.matches('\r').count();
+        if let DecoderResult::Malformed(..) = result {
+            // Lines end with either character, or with both.
+            let line = 1 + usize::max(feeds_count, returns_count);
+            return Err(invalid(format!(
+                "line {line}: the text is not {}; name its encoding, as in --encoding windows-1252",
+                decoder.encoding().name()
+            )));
+        }
+        Ok(Some(text.into_bytes()))
+    })
+}
 
 /// Creates the error for an input that does not have its format.
 pub(super) fn invalid(reason: impl ToString) -> io::Error {
@@ -78,29 +106,8 @@ fn peek(mut input: Box<dyn Read>) -> io::Result<(Vec<u8>, Box<dyn Read>)> {
     Ok((head.clone(), Box::new(Cursor::new(head).chain(input))))
 }
 
-fn utf16(mut input: impl Read, unit: Utf16Unit) -> impl FnMut() -> io::Result<Option<Vec<u8>>> {
-    let mut bytes = Vec::new();
-    let mut buffer = vec![0; 1 << 16];
-    move || {
-        let read = input.read(&mut buffer)?;
-        if read == 0 {
-            return if bytes.is_empty() {
-                Ok(None)
-            } else {
-                Err(invalid("the UTF-16 text ends inside a character"))
-            };
-        }
-        bytes.extend_from_slice(&buffer[..read]);
-        let mut units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        // The first half of a surrogate pair waits for the second.
-        units.pop_if(|last| (0xd800..0xdc00).contains(last));
-        bytes.drain(..2 * units.len());
-        let text = String::from_utf16(&units).map_err(|_| {
-            invalid("invalid UTF-16 after a byte order mark; convert the file to UTF-8")
-        })?;
-        Ok(Some(text.into_bytes()))
-    }
-}
+/// Most text of one step of decoding: as much as a `BufReader` holds.
+const PIECE_BYTES: usize = 8 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -110,11 +117,31 @@ mod tests {
     use super::*;
 
     /// Decodes bytes that arrive one by one.
-    fn decoded(bytes: &[u8]) -> io::Result<String> {
+    fn decoded_as(bytes: &[u8], label: Option<&str>) -> io::Result<String> {
         let mut bytes = std::collections::VecDeque::from(bytes.to_vec());
-        io::read_to_string(text(Box::new(pieces(move || {
-            Ok(bytes.pop_front().map(|byte| vec![byte]))
-        })))?)
+        let input = pieces(move || Ok(bytes.pop_front().map(|byte| vec![byte])));
+        let encoding = label.map(|label| encoding_named(label).unwrap());
+        io::read_to_string(text(Box::new(input), encoding)?)
+    }
+
+    fn decoded(bytes: &[u8]) -> io::Result<String> {
+        decoded_as(bytes, None)
+    }
+
+    #[test]
+    fn an_encoding_without_a_byte_order_mark_must_be_named() {
+        for (bytes, label, place) in [
+            (&b"a\n\xfc\x80"[..], "windows-1252", "line 2"),
+            (b"a\0\n\0\xfc\0\xac ", "utf-16le", "UTF-16"),
+        ] {
+            let error = decoded(bytes).unwrap_err().to_string();
+            assert!(error.contains(place) && error.contains("--encoding"), "{error}");
+            assert_eq!(decoded_as(bytes, Some(label)).unwrap(), "a\nü€");
+        }
+        for bytes in [&b"a\rb\r\x9f"[..], b"a\r\nb\r\n\x9f"] {
+            assert!(decoded(bytes).unwrap_err().to_string().contains("line 3"), "{bytes:?}");
+        }
+        assert_eq!(decoded_as("\u{feff}ü".as_bytes(), Some("latin1")).unwrap(), "ü");
     }
 
     #[test]

@@ -7,7 +7,6 @@
 //! Invariant: the same input and options give the same bytes, because an import continues at an
 //! offset in them.
 
-mod blanks;
 pub(super) mod columns;
 mod couchdb;
 mod dynamodb;
@@ -18,15 +17,18 @@ mod table;
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
+use encoding_rs::Encoding;
 use serde::de::IgnoredAny;
 use shoal_server::json::minify::compact;
 use shoal_server::json::record::{JsonRecord, reason_of};
 
-use super::decoding::{invalid, pieces};
-use super::lines::Lines;
+use super::decoding::{encoding_named, invalid, pieces};
+use super::lines::{LINE_BYTES_MAX, Lines};
+use super::notes::InputNotes;
 use columns::{Columns, ObjectMembers, listed, path_steps};
 use json_rows::JsonRows;
 use table::TableOptions;
+pub(super) use table::without_unit;
 
 /// The options that describe a user's file.
 #[derive(Clone, Debug, clap::Args)]
@@ -36,6 +38,10 @@ pub(super) struct FormatOptions {
     /// The format of the input [default: recognized by its beginning].
     #[arg(long, value_enum)]
     format: Option<InputFormat>,
+    /// The encoding of a file without a byte order mark, such as windows-1252 or utf-16le [default:
+    /// utf-8].
+    #[arg(long, value_name = "NAME", value_parser = encoding_named)]
+    pub(super) encoding: Option<&'static Encoding>,
     /// The path to the rows in a JSON document, such as `data.items`. It leads through every item
     /// of an array.
     #[arg(long, value_name = "PATH", conflicts_with = "TableOptions")]
@@ -57,6 +63,8 @@ enum InputFormat {
     Csv,
     /// A table, separated by tabs.
     Tsv,
+    /// Cassandra's CSV: the output of `COPY ... TO` in cqlsh.
+    Cqlsh,
     /// DynamoDB's typed JSON: the output of a scan, or the lines of an export.
     Dynamodb,
     /// CouchDB's documents: the output of `_all_docs?include_docs=true`, couchbackup or
@@ -66,6 +74,14 @@ enum InputFormat {
     Mongodb,
 }
 
+impl FormatOptions {
+    /// Returns whether the input can have a format. A named format wins over what the input seems
+    /// to be.
+    fn may_be(&self, format: InputFormat) -> bool {
+        self.format.is_none_or(|named| named == format)
+    }
+}
+
 /// How to read and to name the lines of an import.
 #[derive(Clone, Copy)]
 pub(super) struct LineForm {
@@ -73,12 +89,14 @@ pub(super) struct LineForm {
     pub(super) parse: fn(&str) -> Result<Option<JsonRecord>, String>,
     /// What the number of a line counts in the user's input.
     pub(super) unit: &'static str,
+    /// Whether the input is a table, so that the types of its values are guessed.
+    pub(super) is_table: bool,
 }
 
 impl LineForm {
     /// Lines as `shoal export` prints them.
     pub(super) const RECORDS: Self =
-        Self { parse: |line| JsonRecord::parse(line).map(Some), unit: "line" };
+        Self { parse: |line| JsonRecord::parse(line).map(Some), unit: "line", is_table: false };
 
     const fn converted(unit: &'static str) -> Self {
         let parse = |line: &str| match line.strip_prefix(REFUSED) {
@@ -86,7 +104,7 @@ impl LineForm {
             None if line == OBSOLETE => Ok(None),
             None => JsonRecord::parse(line).map(Some),
         };
-        Self { parse, unit }
+        Self { parse, unit, is_table: false }
     }
 }
 
@@ -100,33 +118,35 @@ type RowSource = Box<dyn FnMut() -> io::Result<Option<InputRow>>>;
 pub(super) fn lines(
     text: Box<dyn Read>,
     options: &FormatOptions,
+    notes: &InputNotes,
 ) -> io::Result<(Box<dyn Read>, LineForm)> {
     let mut text = BufReader::new(text);
-    (0..options.skip_lines).try_for_each(|_| text.skip_until(b'\n').map(drop))?;
+    for _ in 0..options.skip_lines {
+        table::read_line(&mut text, &mut Vec::new(), LINE_BYTES_MAX)?;
+    }
 
     // Read up to the first line with content, which shows the format. Skipped lines become empty
     // ones, so that the numbers of lines stay right.
     let mut head = vec![b'\n'; options.skip_lines.into()];
-    while head.trim_ascii().is_empty()
-        && text.by_ref().take(HEAD_BYTES - head.len() as u64).read_until(b'\n', &mut head)? > 0
-    {
-    }
+    while head.trim_ascii().is_empty() && table::read_line(&mut text, &mut head, HEAD_BYTES)? {}
     let first = String::from_utf8_lossy(head.trim_ascii()).into_owned();
-    let format = options.format.unwrap_or_else(|| guess(&first, options));
-    let is_table = matches!(format, InputFormat::Csv | InputFormat::Tsv);
-    if !is_table && is_unfinished(&first) {
-        text.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
-    }
-    let text = Cursor::new(head.clone()).chain(text);
-
     if first.is_empty() {
-        Ok((Box::new(text), LineForm::RECORDS))
-    } else if is_table {
-        let rows = table::records(text, &String::from_utf8_lossy(&head), options)?;
-        Ok((numbered(rows), LineForm::converted("line")))
-    } else {
-        json_lines(text, &head, format, options)
+        return Ok((Box::new(Cursor::new(head).chain(text)), LineForm::RECORDS));
     }
+
+    let format = match options.format.unwrap_or_else(|| guess(&first, options)) {
+        // NDJSON is split at line feeds. The reader of JSON takes any line ends.
+        InputFormat::Ndjson if head.ends_with(b"\r") => InputFormat::Json,
+        format => format,
+    };
+    if matches!(format, InputFormat::Csv | InputFormat::Tsv | InputFormat::Cqlsh) {
+        let rows = table::records(Cursor::new(head).chain(text), options, notes)?;
+        return Ok((numbered(rows), LineForm { is_table: true, ..LineForm::converted("line") }));
+    }
+    if is_unfinished(&first) {
+        text.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head)?;
+    }
+    json_lines(Cursor::new(head.clone()).chain(text), &head, format, options, notes)
 }
 
 fn guess(first: &str, options: &FormatOptions) -> InputFormat {
@@ -158,9 +178,14 @@ fn json_lines(
     head: &[u8],
     format: InputFormat,
     options: &FormatOptions,
+    notes: &InputNotes,
 ) -> io::Result<(Box<dyn Read>, LineForm)> {
     let columns = options.columns.clone();
-    let is_pouchdb = couchdb::is_dump_header(&json_rows::first_names(head));
+    if columns.keys.is_empty() && !columns.types.is_empty() {
+        return Err(invalid("--type needs --key, because records have their types already"));
+    }
+    let is_pouchdb = options.may_be(InputFormat::Couchdb)
+        && couchdb::is_dump_header(&json_rows::first_names(head));
     let (dump, path) = if is_pouchdb {
         (Some(InputFormat::Couchdb), path_steps(couchdb::DUMP_ROWS))
     } else {
@@ -177,11 +202,13 @@ fn json_lines(
         objects_by_line(text)
     } else if is_pouchdb {
         JsonRows::new(text, path).skipping_others().into_source()
+    } else if format == InputFormat::Dynamodb {
+        dynamodb::items(JsonRows::new(text, path), notes.clone())
     } else {
         JsonRows::new(text, path).into_source()
     };
     if format == InputFormat::Couchdb {
-        rows = couchdb::documents(rows);
+        rows = couchdb::documents(rows, notes.clone());
     }
 
     // In the relaxed form, any row can be the first one with a typed value.
@@ -210,12 +237,9 @@ fn json_lines(
 }
 
 /// Returns the database whose dump begins with `head`, if any, and the path to the rows.
-/// `--format ndjson` guesses nothing.
 fn recognize_dump(head: &[u8], options: &FormatOptions) -> (Option<InputFormat>, Vec<String>) {
-    if options.format == Some(InputFormat::Ndjson) {
-        return (None, path_steps(options.rows.as_deref().unwrap_or_default()));
-    }
-    let may_be_typed = options.format.is_none_or(|format| format == InputFormat::Dynamodb);
+    let may_be_typed = options.may_be(InputFormat::Dynamodb);
+    let may_be_couchdb = options.may_be(InputFormat::Couchdb);
     let names = json_rows::first_names(head);
     let has_rows = |name: &&str| json_rows::is_nested(head, name);
     let is_plain = |path: &str| {
@@ -224,7 +248,7 @@ fn recognize_dump(head: &[u8], options: &FormatOptions) -> (Option<InputFormat>,
     let items = dynamodb::rows_member(&names)
         .filter(has_rows)
         .filter(|path| may_be_typed && !is_plain(path));
-    let documents = couchdb::rows_member(&names).filter(has_rows);
+    let documents = couchdb::rows_member(&names).filter(has_rows).filter(|_| may_be_couchdb);
     let path = path_steps(options.rows.as_deref().or(items).or(documents).unwrap_or_default());
 
     let (is_typed, is_couchdb) = match first_row(head, &path) {
@@ -233,8 +257,9 @@ fn recognize_dump(head: &[u8], options: &FormatOptions) -> (Option<InputFormat>,
         }
         None => (items.is_some(), documents.is_some()),
     };
-    // Even with `--format json`, a deleted document must not become a key.
-    let is_couchdb = is_couchdb && !options.columns.keys.iter().any(|key| key.starts_with("doc."));
+    // Such a key asks for the rows around the documents.
+    let wants_rows = options.columns.keys.iter().any(|key| key.starts_with("doc."));
+    let is_couchdb = may_be_couchdb && is_couchdb && !wants_rows;
     let dump = (may_be_typed && is_typed).then_some(InputFormat::Dynamodb);
     (dump.or(is_couchdb.then_some(InputFormat::Couchdb)), path)
 }
@@ -261,6 +286,11 @@ fn check_is_record(first: &str) -> io::Result<()> {
     ];
     if names().all(|name| known.contains(&name)) {
         return Ok(());
+    }
+    if ["key", "written_at"].iter().all(|wanted| names().any(|name| name == *wanted)) {
+        return Err(invalid(
+            "this is the output of `shoal export --plain`, which has no types; export again without --plain",
+        ));
     }
     Err(needs_key(names()))
 }
@@ -299,7 +329,7 @@ const OBSOLETE: &str = "-";
 /// Begins a line that has a reason instead of a record.
 const REFUSED: char = '!';
 /// Most bytes of the first line, and of JSON after it, that are read to recognize the format.
-const HEAD_BYTES: u64 = 1 << 20;
+const HEAD_BYTES: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests;

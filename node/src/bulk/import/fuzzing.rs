@@ -8,6 +8,7 @@ use shoal_server::json::record::JsonRecord;
 use super::decoding;
 use super::formats::{self, FormatOptions};
 use super::lines::Lines;
+use super::notes::InputNotes;
 
 /// A reader with some options of `shoal import`.
 #[derive(Parser)]
@@ -25,8 +26,9 @@ impl ImportReader {
 
     /// Returns the valid records at the beginning of a file; `None` if the file is refused.
     pub fn records(&self, file: Box<dyn Read>) -> Option<Vec<JsonRecord>> {
-        let text = decoding::text(file).ok()?.take(TEXT_BYTES_MAX);
-        let (lines, form) = formats::lines(Box::new(text), &self.options).ok()?;
+        let text = decoding::text(file, self.options.encoding).ok()?.take(TEXT_BYTES_MAX);
+        let notes = InputNotes::default();
+        let (lines, form) = formats::lines(Box::new(text), &self.options, &notes).ok()?;
         let mut lines = Lines::new(lines);
         let mut records = Vec::new();
         while let Some(line) = lines.next().ok()? {

@@ -1,7 +1,7 @@
 //! Opens the input of an import: a file or a stream, decoded and converted into lines of records.
 //!
-//! Invariant: without `--resume`, the whole input was converted once before the first record is
-//! written. So a damaged archive or a broken array imports nothing.
+//! Invariant: the whole input was converted once before the first record is written, unless it is a
+//! stream with `--resume`. So a damaged archive or an ambiguous table imports nothing.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -11,6 +11,7 @@ use shoal_server::os::private_files;
 
 use super::formats::{self, LineForm};
 use super::lines::Hashing;
+use super::notes::InputNotes;
 use super::{Args, decoding};
 use crate::connection::session_file::state_dir;
 use crate::terminal::failure::{Failure, INPUT};
@@ -20,12 +21,15 @@ use crate::terminal::progress;
 pub(super) struct Input {
     pub(super) lines: Box<dyn Read>,
     pub(super) form: LineForm,
+    /// Complete when the lines have been read.
+    pub(super) notes: InputNotes,
 }
 
 /// An input that was converted once, and can be read again.
 pub(super) struct CheckedInput {
     file: File,
     pub(super) form: LineForm,
+    pub(super) notes: InputNotes,
     /// The bytes of its lines.
     pub(super) length: u64,
     /// The hash of its lines, and of the options that say where they go.
@@ -44,10 +48,21 @@ impl Input {
         )
     }
 
+    /// Does the same, but checks a regular file first.
+    pub(super) fn stream_checked(args: &Args) -> Result<Self, Failure> {
+        if args.file != Path::new("-") && args.file.is_file() {
+            let mut file = Self::stream(args)?;
+            io::copy(&mut file.lines, &mut io::sink()).map_err(|error| unreadable(args, &error))?;
+        }
+        Self::stream(args)
+    }
+
     fn of(bytes: Box<dyn Read>, args: &Args) -> Result<Self, Failure> {
-        let lines = decoding::text(bytes).and_then(|text| formats::lines(text, &args.input));
+        let notes = InputNotes::default();
+        let lines = decoding::text(bytes, args.input.encoding)
+            .and_then(|text| formats::lines(text, &args.input, &notes));
         let (lines, form) = lines.map_err(|error| unreadable(args, &error))?;
-        Ok(Self { lines, form })
+        Ok(Self { lines, form, notes })
     }
 }
 
@@ -73,12 +88,12 @@ impl CheckedInput {
         hasher.update(args.collection.as_deref().unwrap_or_default().as_bytes());
         hasher.update(if args.documents { &b"documents"[..] } else { &[] });
         let bar = progress::bytes(Some(file.metadata()?.len())).with_message("checking");
-        let Input { mut lines, form } =
+        let Input { mut lines, form, notes } =
             Input::of(Box::new(bar.wrap_read(file.try_clone()?)), args)?;
         let length = io::copy(&mut lines, &mut Hashing(&mut hasher));
         bar.finish_and_clear();
         let length = length.map_err(|error| unreadable(args, &error))?;
-        Ok(Self { file, form, length, hash: hasher.finalize(), imports })
+        Ok(Self { file, form, notes, length, hash: hasher.finalize(), imports })
     }
 
     /// Returns the lines from their beginning. Earlier readers must not be used any more.

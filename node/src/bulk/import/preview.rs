@@ -25,7 +25,7 @@ pub(super) fn run(
 ) -> Result<(), Failure> {
     let conflict = keyspace.info().spec.conflict();
     let expired_by = if args.without_expiry { WallTime(0) } else { now };
-    let Input { lines, form, .. } = Input::stream(args)?;
+    let Input { lines, form, notes } = Input::stream(args)?;
     let mut lines = Lines::new(lines);
     let mut valid = 0_usize;
     let mut failed = 0_usize;
@@ -62,9 +62,8 @@ pub(super) fn run(
     }
 
     out.flush()?;
-    for text in survey.notes().iter() {
-        note(text);
-    }
+    notes.print(form.unit);
+    survey.print_notes();
     left_out.note_left_out();
     let bound = if args.if_absent { "at most " } else { "" };
     note(format_args!(

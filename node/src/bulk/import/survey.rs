@@ -1,5 +1,5 @@
-//! Finds what is valid in the input of an import, but probably not meant: repeated keys, and
-//! columns with mixed types.
+//! Finds what is valid in the input of an import, but probably not meant: repeated keys,
+//! columns with mixed types, and columns whose strings all look like another type.
 //!
 //! Invariant: the memory is bounded. If an earlier key may have been missed, the count says "at
 //! least".
@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_protocol::object::View;
 use shoal_server::json::record::JsonRecord;
 
-use super::formats::LineForm;
 use super::formats::columns::{Columns, ObjectMembers};
+use super::formats::{LineForm, without_unit};
 use super::{Args, hash};
 use crate::terminal::output::{excerpt, note, plural_as};
 
@@ -26,8 +26,26 @@ pub(super) struct InputSurvey {
     has_all_keys: bool,
     repeated_count: u64,
     first_repeated_line: Option<u64>,
-    /// The types in each column, each with its first line.
-    types: BTreeMap<String, Vec<(&'static str, u64)>>,
+    types: BTreeMap<String, ColumnTypes>,
+    is_table: bool,
+}
+
+/// What the cells of one column have shown.
+#[derive(Default)]
+struct ColumnTypes {
+    /// Each type, with its first line.
+    kinds: Vec<(&'static str, u64)>,
+    /// What all strings look like.
+    shape: Option<TextShape>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TextShape {
+    /// JSON or a collection literal.
+    Nested,
+    /// A number with a unit, or in an unusual notation.
+    Amount,
+    Other,
 }
 
 impl InputSurvey {
@@ -42,6 +60,7 @@ impl InputSurvey {
             repeated_count: 0,
             first_repeated_line: None,
             types: BTreeMap::new(),
+            is_table: form.is_table,
         }
     }
 
@@ -78,25 +97,35 @@ impl InputSurvey {
     fn add_cell(&mut self, line: u64, name: &str, json: &[u8]) {
         let kind = match json.first() {
             None | Some(b'n') => return,
-            Some(b'"') if json.starts_with(b"\"{") && json.ends_with(b"}\"") => LITERAL,
             Some(b'"') => "text",
             Some(b't' | b'f') => "bool",
             Some(b'[') => "array",
             Some(b'{') => "object",
             Some(_) => "number",
         };
-        if let Some(kinds) = self.types.get_mut(name) {
-            if kinds.iter().all(|(known, _)| *known != kind) {
-                kinds.push((kind, line));
-            }
-        } else if self.types.len() < COLUMNS_COUNT_MAX
+        if !self.types.contains_key(name)
+            && self.types.len() < COLUMNS_COUNT_MAX
             && self.columns.types.iter().all(|(typed, _)| typed != name)
         {
-            self.types.insert(name.to_owned(), vec![(kind, line)]);
+            self.types.insert(name.to_owned(), ColumnTypes::default());
+        }
+        let Some(column) = self.types.get_mut(name) else { return };
+        if column.kinds.iter().all(|(known, _)| *known != kind) {
+            column.kinds.push((kind, line));
+        }
+
+        // The strings of JSON are meant as strings.
+        if self.is_table
+            && column.shape != Some(TextShape::Other)
+            && let Ok(text) = serde_json::from_slice::<String>(json)
+            && !text.is_empty()
+        {
+            let shape = TextShape::of(&text);
+            let is_uniform = column.shape.is_none_or(|known| known == shape);
+            column.shape = Some(if is_uniform { shape } else { TextShape::Other });
         }
     }
 
-    /// Returns the notes for the user.
     pub(super) fn print_notes(&self) {
         let unit = self.unit;
         let repeated = self.first_repeated_line.map(|line| {
@@ -104,18 +133,46 @@ impl InputSurvey {
             let repeat = plural_as(self.repeated_count, "record repeats", "records repeat");
             format!("note: {bound}{repeat} an earlier key, first in {unit} {line}; {}", self.effect)
         });
-        let mixed = self.types.iter().filter(|(_, kinds)| kinds.len() > 1).map(|(name, kinds)| {
-            let kinds: Vec<_> =
-                kinds.iter().map(|(kind, line)| format!("{kind} ({unit} {line})")).collect();
-            let name = excerpt(name, NAME_CHARS);
-            let kinds = kinds.join(", ");
-            format!("note: column `{name}` has mixed types: {kinds}; --type gives it one")
-        });
-        let literals = self.types.iter().filter(|(_, kinds)| matches!(kinds[..], [(LITERAL, _)])).map(|(name, _)| {
-            let name = excerpt(name, NAME_CHARS);
-            format!("note: column `{name}` stays {LITERAL}; --type {name}=set or --type {name}=json reads its items")
-        });
-        repeated.into_iter().chain(mixed).chain(literals).for_each(note);
+        let columns = self
+            .types
+            .iter()
+            .filter_map(|(name, column)| column.note(&excerpt(name, NAME_CHARS), unit));
+        for text in repeated.into_iter().chain(columns) {
+            note(text);
+        }
+    }
+}
+
+impl ColumnTypes {
+    fn note(&self, name: &str, unit: &str) -> Option<String> {
+        let kinds: Vec<_> =
+            self.kinds.iter().map(|(kind, line)| format!("{kind} ({unit} {line})")).collect();
+        let kinds = kinds.join(", ");
+        let remark = match self.shape {
+            _ if self.kinds.len() > 1 => format!("has mixed types: {kinds}; --type gives it one"),
+            Some(TextShape::Nested) => format!(
+                "stays text in brackets; --type {name}=set or --type {name}=json reads its items"
+            ),
+            Some(TextShape::Amount) => format!(
+                "looks like numbers, but stays {kinds}; save them without units, and use --type {name}=number"
+            ),
+            Some(TextShape::Other) | None => return None,
+        };
+        Some(format!("note: column `{name}` {remark}"))
+    }
+}
+
+impl TextShape {
+    fn of(text: &str) -> Self {
+        let text = text.trim();
+        if text.starts_with(['{', '[']) && text.ends_with(['}', ']']) {
+            return Self::Nested;
+        }
+
+        let is_number = without_unit(text).replace(',', "").parse().is_ok_and(f64::is_finite);
+        // Digits alone are a code such as `01067`, which is meant to stay a string.
+        let is_code = text.trim_start_matches(['+', '-']).bytes().all(|byte| byte.is_ascii_digit());
+        if is_number && !is_code { Self::Amount } else { Self::Other }
     }
 }
 
@@ -128,7 +185,6 @@ fn json_of(view: &View) -> Option<&[u8]> {
     }
 }
 
-const LITERAL: &str = "text in braces";
 const EFFECT: &str = "writing such a record replaces values and counters, and adds to sets";
 /// The hashes of so many keys take about 100 MiB.
 const KEYS_COUNT_MAX: usize = 4_000_000;

@@ -21,13 +21,13 @@ use crate::terminal::output::excerpt;
 pub(crate) struct Columns {
     /// The column or JSON member that is the key of each row, or a path such as `user.id`. Several
     /// are joined by `:`, and a backslash escapes each colon and backslash in all but the last.
-    /// Without this option, the input consists of records as `shoal export` prints them.
+    /// Without this option, the input is records or CSV as `shoal export` prints them.
     #[arg(long = "key", value_name = "COLUMN")]
     pub(crate) keys: Vec<String>,
     /// The type of a column: text, number, bool, json or array; or counter, set or flag, which make
     /// each row a map. Can be repeated [default: cells that look like numbers, true or false become
     /// those, and empty ones null].
-    #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = column_type, requires = "keys")]
+    #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = column_type)]
     pub(crate) types: Vec<(String, ColumnType)>,
 }
 
@@ -46,8 +46,8 @@ pub(crate) enum ColumnType {
 /// The content of one column in one row.
 #[derive(Clone, Copy)]
 pub(super) enum RowCell<'a> {
-    /// A cell of a table, which has no type yet.
-    Text(&'a str),
+    /// A cell of a table as it is written, and its JSON unless it has a `--type`.
+    Written { text: &'a str, json: &'a str },
     /// Compact JSON.
     Json(&'a str),
 }
@@ -73,13 +73,22 @@ impl Columns {
 
     /// Returns the record for a row, as one line of JSON.
     pub(super) fn record(&self, cells: &[(&str, RowCell<'_>)]) -> Result<String, String> {
+        Ok(format!(r#"{{"key":{},{}}}"#, self.key(cells)?, self.content(cells)?))
+    }
+
+    /// Returns the key of a row.
+    pub(super) fn key(&self, cells: &[(&str, RowCell<'_>)]) -> Result<Value, String> {
         // All rows have equally many parts, so the last one is unambiguous as it is.
         let mut parts =
             self.keys.iter().map(|name| key_part(name, cells)).collect::<Result<Vec<_>, _>>()?;
         for part in parts.iter_mut().rev().skip(1) {
             *part = part.replace('\\', r"\\").replace(':', r"\:");
         }
-        let key = Value::from(parts.join(":"));
+        Ok(Value::from(parts.join(":")))
+    }
+
+    /// Returns the members of a record that have the content of a row.
+    pub(super) fn content(&self, cells: &[(&str, RowCell<'_>)]) -> Result<String, String> {
         let is_map = self.types.iter().any(|(_, kind)| kind.merges());
 
         let mut members = Vec::new();
@@ -90,7 +99,7 @@ impl Columns {
                     let found = excerpt(&cell.text(), EXCERPT_CHARS);
                     format!("column `{name}`: `{found}` is not {expected}; correct it, or choose another --type")
                 })?,
-                None => cell.guessed(),
+                None => cell.json().to_owned(),
             };
             let name = Value::from(*name);
             match kind.filter(|kind| kind.merges()) {
@@ -104,9 +113,9 @@ impl Columns {
         }
         let members = members.join(",");
         Ok(if is_map {
-            format!(r#"{{"key":{key},"type":"map","value":{{{members}}}}}"#)
+            format!(r#""type":"map","value":{{{members}}}"#)
         } else {
-            format!(r#"{{"key":{key},"value":{{"json":{{{members}}}}}}}"#)
+            format!(r#""value":{{"json":{{{members}}}}}"#)
         })
     }
 }
@@ -120,8 +129,10 @@ impl ColumnType {
     /// Returns the JSON for a cell, or what the cell should have been.
     fn convert(self, cell: RowCell<'_>) -> Result<String, &'static str> {
         let whole = cell.text();
-        let text = whole.trim();
-        if matches!(cell, RowCell::Json("null")) || (text.is_empty() && self != Self::Text) {
+        // The reader of a table has rewritten a number such as `1.234,5`.
+        let is_numeric = matches!(self, Self::Number | Self::Counter) && is_number(cell.json());
+        let text = if is_numeric { cell.json() } else { whole.trim() };
+        if cell.json() == "null" || (text.is_empty() && self != Self::Text) {
             return Ok("null".to_owned());
         }
         let field = |kind: &str, value: Value| json!({ "type": kind, "value": value }).to_string();
@@ -156,29 +167,19 @@ impl ColumnType {
     }
 }
 
-impl RowCell<'_> {
+impl<'a> RowCell<'a> {
     /// Returns the text of a table's cell or of a JSON string, and any other JSON as it is written.
-    fn text(self) -> String {
+    pub(super) fn text(self) -> String {
         match self {
-            Self::Text(text) => text.to_owned(),
+            Self::Written { text, .. } => text.to_owned(),
             Self::Json(json) => serde_json::from_str(json).unwrap_or_else(|_| json.to_owned()),
         }
     }
 
     /// Returns the JSON for a cell without a `--type`.
-    fn guessed(self) -> String {
-        // A long run of digits is an id, and one such as `12e34` a code. Many readers of JSON would
-        // round them.
-        let is_amount = |text: &str| {
-            is_number(text)
-                && !text.contains(['e', 'E'])
-                && (text.contains('.') || text.len() <= DIGITS_MAX)
-        };
-        match self {
-            Self::Json(json) | Self::Text(json @ ("true" | "false")) => json.to_owned(),
-            Self::Text(text) if is_amount(text) => text.to_owned(),
-            Self::Text(text) => Value::from(text).to_string(),
-        }
+    pub(super) const fn json(self) -> &'a str {
+        let (Self::Json(json) | Self::Written { json, .. }) = self;
+        json
     }
 }
 
@@ -188,7 +189,7 @@ fn key_part(name: &str, cells: &[(&str, RowCell<'_>)]) -> Result<String, String>
     let nested = || {
         let steps = path_steps(name);
         let (first, rest) = steps.split_first()?;
-        let (RowCell::Json(json) | RowCell::Text(json)) = column(first)?;
+        let (RowCell::Json(json) | RowCell::Written { text: json, .. }) = column(first)?;
         rest.iter().try_fold(json, |json, step| member(json, step)).map(RowCell::Json)
     };
     let Some(cell) = column(name).or_else(nested) else {
@@ -280,7 +281,5 @@ impl<'de> Visitor<'de> for ObjectMembers {
     }
 }
 
-/// Every whole number of this many digits is exact as a double.
-const DIGITS_MAX: usize = 15;
 /// Longest excerpt of a cell in a message.
-const EXCERPT_CHARS: usize = 60;
+pub(super) const EXCERPT_CHARS: usize = 60;

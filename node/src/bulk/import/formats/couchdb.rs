@@ -7,9 +7,10 @@
 
 use std::io;
 
-use super::columns::member;
+use super::columns::{ObjectMembers, member};
 use super::{InputRow, RowSource};
 use crate::bulk::import::decoding::invalid;
+use crate::bulk::import::notes::InputNotes;
 
 /// Returns the member with the rows, if these are the members of a response of `_all_docs`.
 pub(super) fn rows_member(names: &[String]) -> Option<&'static str> {
@@ -37,7 +38,7 @@ pub(super) fn recognizes(row: &str) -> bool {
 }
 
 /// Returns the documents of these rows.
-pub(super) fn documents(mut rows: RowSource) -> RowSource {
+pub(super) fn documents(mut rows: RowSource, notes: InputNotes) -> RowSource {
     let mut ahead = None;
     Box::new(move || {
         let row = if ahead.is_some() { ahead.take() } else { next_document(&mut rows)? };
@@ -54,7 +55,25 @@ pub(super) fn documents(mut rows: RowSource) -> RowSource {
             }
             return Ok(Some((number, Ok(None))));
         }
-        Ok(Some((number, Ok(is_live(&document).then_some(document)))))
+        if !is_live(&document) {
+            return Ok(Some((number, Ok(None))));
+        }
+
+        if lacks_attachments(&document) {
+            notes.add(number, STUBS);
+        }
+        if member(&document, "_id").is_some_and(|id| id.starts_with("\"_design/")) {
+            notes.add(number, DESIGN);
+        }
+        Ok(Some((number, Ok(Some(document)))))
+    })
+}
+
+/// Returns whether a document only describes one of its attachments.
+fn lacks_attachments(document: &str) -> bool {
+    let attachments = member(document, "_attachments").unwrap_or("{}");
+    serde_json::from_str(attachments).is_ok_and(|ObjectMembers(attachments)| {
+        attachments.iter().any(|(_, attachment)| member(attachment.get(), "data").is_none())
     })
 }
 
@@ -113,3 +132,7 @@ fn revision(document: &str) -> Option<(u64, &str)> {
         member(document, "_id").and(member(document, "_rev"))?.trim_matches('"').split_once('-')?;
     Some((number.parse().ok()?, hash))
 }
+
+const STUBS: &str = "the content of the document's attachments is not in the file, and is not imported; dump with `attachments=true`";
+const DESIGN: &str =
+    "a design document is an ordinary row in Shoal; its views and rules have no effect";

@@ -4,16 +4,36 @@
 //! DynamoDB's API reference.
 //! Invariant: a number keeps all its digits.
 
+use std::io::BufRead;
+
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use super::RowSource;
 use super::columns::{ObjectMembers, is_number};
+use super::json_rows::JsonRows;
+use crate::bulk::import::notes::InputNotes;
 
 /// Returns the member with the items, if these are the members of a response or of a line of an
 /// export.
 pub(super) fn rows_member(names: &[String]) -> Option<&str> {
     let mut others = names.iter().map(String::as_str).filter(|name| !METADATA.contains(name));
     others.next().filter(|name| matches!(*name, "Items" | "Item") && others.next().is_none())
+}
+
+/// Returns the items of responses, and notes it if the last response is not the last page.
+pub(super) fn items(rows: JsonRows<impl BufRead + 'static>, notes: InputNotes) -> RowSource {
+    let mut rows = rows.watching(&["LastEvaluatedKey", "NextToken"]);
+    let mut last_number = 0;
+    Box::new(move || {
+        let row = rows.next()?;
+        match &row {
+            Some((number, _)) => last_number = *number,
+            None if rows.take_watched() => notes.add(last_number, FURTHER_PAGES),
+            None => {}
+        }
+        Ok(row)
+    })
 }
 
 /// Returns the plain JSON of an item.
@@ -55,6 +75,7 @@ fn content(tag: &str, json: &str, depth: usize) -> Option<String> {
     }
 }
 
+const FURTHER_PAGES: &str = "the file ends with `LastEvaluatedKey` or `NextToken`, so further pages of the scan are missing";
 /// What DynamoDB and its tools write beside the items.
 const METADATA: [&str; 6] = [
     "Count",

@@ -44,6 +44,17 @@ impl<R: BufRead> JsonRows<R> {
         Self { skips_others: true, ..self }
     }
 
+    /// Looks out for these members in the objects around the rows.
+    pub(super) fn watching(mut self, names: &'static [&'static str]) -> Self {
+        self.text.watched = names;
+        self
+    }
+
+    /// Returns, once, whether the latest document has a watched member that is not null.
+    pub(super) fn take_watched(&mut self) -> bool {
+        std::mem::take(&mut self.text.has_watched)
+    }
+
     pub(super) fn into_source(mut self) -> RowSource
     where
         R: 'static,
@@ -88,6 +99,9 @@ impl<R: BufRead> JsonRows<R> {
                         ));
                     };
                     self.text.advance()?;
+                    if depth == 0 {
+                        self.text.has_watched = false;
+                    }
                     if self.text.find_member(|name| name == step)? {
                         self.open.push(Container::Member);
                     } else if !self.skips_others {
@@ -132,11 +146,14 @@ struct TrackedText<R> {
     text: R,
     line: u64,
     column: u64,
+    /// Names of members, and whether one of them was passed over with a value.
+    watched: &'static [&'static str],
+    has_watched: bool,
 }
 
 impl<R: BufRead> TrackedText<R> {
     const fn new(text: R) -> Self {
-        Self { text, line: 1, column: 0 }
+        Self { text, line: 1, column: 0, watched: &[], has_watched: false }
     }
 
     fn mistake(&self, reason: &str) -> io::Error {
@@ -184,7 +201,11 @@ impl<R: BufRead> TrackedText<R> {
             self.advance()?;
             if is_wanted(&name) {
                 return Ok(true);
-            } else if matches!(self.next_token()?, Some(b'-' | b'0'..=b'9')) {
+            }
+
+            let token = self.next_token()?;
+            self.has_watched |= token != Some(b'n') && self.watched.contains(&name.as_str());
+            if matches!(token, Some(b'-' | b'0'..=b'9')) {
                 self.skip_while(|byte| b"0123456789+-.eE".contains(&byte))?;
             } else {
                 self.value::<IgnoredAny>(usize::MAX)?;

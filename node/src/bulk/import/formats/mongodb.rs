@@ -5,11 +5,15 @@
 //! Source: Extended JSON v2, canonical and relaxed, and v1.
 //! Invariant: a number keeps all its digits.
 
+use std::sync::LazyLock;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use time::{Date, Month};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use time::format_description::{self, OwnedFormatItem};
 
 use super::columns::{ObjectMembers, member};
 use crate::terminal::value::iso_time;
@@ -107,27 +111,9 @@ fn date_ms(json: &str) -> Option<i64> {
     let Ok(text) = serde_json::from_str::<String>(json) else {
         return number(member(json, "$numberLong").unwrap_or(json))?.parse().ok();
     };
-    let (date, time) = text.split_once('T')?;
-    let (time, zone) = time.split_at(time.find(['Z', '+', '-'])?);
-    let (time, fraction) = time.split_once('.').unwrap_or((time, ""));
-    let (year, rest) = date.split_once('-')?;
-    let parts: Vec<u8> = rest
-        .split('-')
-        .chain(time.split(':'))
-        .map(|part| part.parse().ok())
-        .collect::<Option<_>>()?;
-    let [month, day, hour, minute, second] = parts[..] else { return None };
-
-    let date =
-        Date::from_calendar_date(year.parse().ok()?, Month::try_from(month).ok()?, day).ok()?;
-    let local_s = date.with_hms(hour, minute, second).ok()?.assume_utc().unix_timestamp();
-    let offset: i64 = if zone == "Z" {
-        0
-    } else {
-        Some(zone.replace(':', "")).filter(|zone| zone.len() == 5)?.parse().ok()?
-    };
-    let ms: i64 = format!("{fraction:0<3.3}").parse().ok()?;
-    Some((local_s - offset / 100 * 3_600 - offset % 100 * 60) * 1_000 + ms)
+    let time =
+        OffsetDateTime::parse(&text, &Rfc3339).or_else(|_| OffsetDateTime::parse(&text, &*V1_DATE));
+    time.ok()?.unix_timestamp_nanos().div_euclid(1_000_000).try_into().ok()
 }
 
 /// Returns a date as JavaScript writes it in JSON; `None` if its year does not have four digits.
@@ -135,5 +121,10 @@ fn date_json(ms: i64) -> Option<String> {
     iso_time(ms).map(|time| format!("\"{time}\""))
 }
 
+/// In Extended JSON v1, the offset of a date has no colon.
+static V1_DATE: LazyLock<OwnedFormatItem> = LazyLock::new(|| {
+    let format = "[year]-[month]-[day]T[hour]:[minute]:[second][optional [.[subsecond]]][offset_hour][offset_minute]";
+    format_description::parse_owned::<2>(format).expect("the format is valid")
+});
 /// More than the 100 levels that MongoDB allows.
 const DEPTH_MAX: usize = 128;

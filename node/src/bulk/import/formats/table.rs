@@ -1,19 +1,35 @@
-//! Reads a table: CSV (RFC 4180), and the dialects that databases write. Choices:
-//! docs/design/backups.md#alternatives.
+//! Reads a table: CSV (RFC 4180), and the dialects that databases, spreadsheets and people write.
+//! Choices: docs/design/backups.md#alternatives.
 //!
-//! Shape: a column without a name is called by its number, and left out where it is empty. Empty
-//! rows are skipped.
-//! Invariant: text after a closing quote is an error of the read. Otherwise one unmatched quote
-//! would swallow the following rows.
+//! Shape: `header` finds the first row, and `reader` splits the rows. `blanks` and `cells` decide
+//! what each cell stands for. A column without a name is called by its number, and left out where
+//! it is empty.
+//! Invariant: a row that is wrong is reported by itself. A row that shows the table to have two
+//! readings is an error of the read.
 
-use std::io::{self, BufRead, Read};
+mod blanks;
+mod cells;
+mod cqlsh;
+mod exported;
+mod header;
+mod numbers;
+mod reader;
 
-use super::blanks::{Blank, TableCell, TableRow, TableRows, TableShape};
-use super::columns::{Columns, listed, path_steps};
-use super::{FormatOptions, InputFormat, RowSource, needs_key};
+use std::io::{self, BufRead};
+
+use self::blanks::{Blank, NullCells, TableCell, TableRow, TableRows, TableShape};
+use self::cells::{CellValue, Spelling, TableOrigin};
+use self::exported::ExportedTable;
+use self::header::TableColumn;
+use self::numbers::Decimal;
+pub(in crate::bulk::import) use self::numbers::without_unit;
+pub(super) use self::reader::read_line;
+use super::columns::{Columns, EXCERPT_CHARS, RowCell};
+use super::{FormatOptions, InputRow, RowSource, needs_key};
+use crate::bulk::csv_cells;
 use crate::bulk::import::decoding::invalid;
-use crate::bulk::import::lines::LINE_BYTES_MAX;
-use crate::terminal::output::plural;
+use crate::bulk::import::notes::InputNotes;
+use crate::terminal::output::{excerpt, plural};
 
 /// The options that describe a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
@@ -32,7 +48,11 @@ pub(super) struct TableOptions {
     /// Which empty cells are null; the others are strings [default: the last of these kinds that
     /// the table has].
     #[arg(long, value_enum)]
-    null: Option<Blank>,
+    null: Option<NullCells>,
+    /// The decimal separator of numbers [default: a point, but a table with numbers such as 12,50
+    /// is refused].
+    #[arg(long, value_enum)]
+    decimal: Option<Decimal>,
     /// The table has no header; its columns are called 1, 2, 3 and so on.
     #[arg(long)]
     no_header: bool,
@@ -57,90 +77,221 @@ enum Escape {
     None,
 }
 
-/// Reads the header of a table whose first line is `first`, and returns the records of its rows.
+impl TableOptions {
+    const fn has_header(&self) -> bool {
+        !self.no_header && self.names.is_empty()
+    }
+}
+
+/// Reads the header of a table, and returns the records of its rows.
 pub(super) fn records(
     text: impl BufRead + 'static,
-    first: &str,
     options: &FormatOptions,
+    notes: &InputNotes,
 ) -> io::Result<RowSource> {
     let table = &options.table;
-    let columns = options.columns.clone();
-    let has_header = !table.no_header && table.names.is_empty();
-    let quote = match table.quote {
-        None | Some(Quote::Double) => Some(b'"'),
-        Some(Quote::Single) => Some(b'\''),
-        Some(Quote::None) => None,
-    };
+    let mut reader = header::open(text, options, notes)?;
+    let Some((line, Ok(cells))) = reader.next()? else { return Ok(Box::new(|| Ok(None))) };
 
-    // Only text outside of quotes can show the delimiter.
-    let unquoted: String = first.split(|c| quote.map(char::from) == Some(c)).step_by(2).collect();
-    if unquoted.trim().contains('\r') {
-        return Err(invalid(
-            "the lines end with a carriage return only; convert the file with `tr '\\r' '\\n'`",
-        ));
+    let may_be_export = table.has_header() && !reader.dialect.is_cqlsh;
+    let exported = ExportedTable::of(&cells).filter(|_| may_be_export);
+    let origin = match exported {
+        Some(exported) => exported.origin(),
+        None if reader.dialect.is_cqlsh => TableOrigin::Cqlsh,
+        None if table.escape == Some(Escape::Backslash) => TableOrigin::Dump,
+        None if table.null.is_some_and(|null| null != NullCells::Missing) => TableOrigin::Dump,
+        None => TableOrigin::Unknown,
+    };
+    if exported.is_some() {
+        reader.dialect.escape.get_or_insert(Escape::None);
+        notes.add(line, "this is the header of an export, so `key` and `written_at` are no fields");
     }
-    let delimiter = match &table.delimiter {
-        Some(delimiter) => delimiter.clone(),
-        None if options.format == Some(InputFormat::Tsv) => "\t".to_owned(),
-        None => guess_delimiter(&unquoted, has_header)?.into(),
-    };
-    let are_quotes_ambiguous =
-        table.quote.is_none() && table.escape == Some(Escape::Backslash) && delimiter == "\t";
-    let mut reader = TableReader {
-        text,
-        delimiter,
-        quote,
-        are_quotes_ambiguous,
-        escape: table.escape,
-        line: 0,
-        row: Vec::new(),
-        at: 0,
-    };
 
-    let Some((line, cells)) = reader.next()? else { return Ok(Box::new(|| Ok(None))) };
-    let cells = cells.map_err(|reason| invalid(format!("line {line}: {reason}")))?;
-    let header: Vec<_> = cells.iter().map(|cell| cell.0.trim().to_owned()).collect();
-    let given = match &table.names[..] {
-        [] if has_header => header.clone(),
-        [] => (1..=cells.len()).map(|number| number.to_string()).collect(),
-        names => names.iter().map(|name| name.trim().to_owned()).collect(),
+    let first_texts: Vec<_> = cells.iter().map(|cell| cell.0.trim().to_owned()).collect();
+    let given = match (&table.names[..], exported) {
+        (_, Some(exported)) => exported.names(&cells),
+        ([], None) if table.has_header() => first_texts.clone(),
+        ([], None) => (1..=cells.len()).map(|number| number.to_string()).collect(),
+        (names, None) => names.iter().map(|name| name.trim().to_owned()).collect(),
     };
+    if exported.is_none() && options.columns.keys.is_empty() {
+        return Err(needs_key(given.iter().map(String::as_str)));
+    }
+    let columns = header::columns(&given, &options.columns)?;
+    if let Some(exported) = exported {
+        exported.check(&cells, &columns, &options.columns)?;
+    }
 
     // The first row is data, unless it is the header.
-    let first = (table.no_header || given != header).then_some((line, Ok(cells)));
-    let name = |(name, number): (&String, usize)| {
-        if name.is_empty() { number.to_string() } else { name.clone() }
-    };
-    let names: Vec<_> = given.iter().zip(1..).map(name).collect();
-    check_names(&names, &columns)?;
+    let is_header = table.has_header() || !table.no_header && given == first_texts;
+    let has_spaces = is_header && spaced_count(&cells) > 0;
+    let first = (!is_header).then_some((line, Ok(cells)));
+    let rest = std::iter::from_fn(move || reader.next().transpose());
+    let rows = first.into_iter().map(Ok).chain(rest).map(move |mut row| {
+        if let Ok((_, Ok(cells))) = &mut row {
+            if origin == TableOrigin::Unknown {
+                trim_spaced(cells, has_spaces);
+            } else if let Some(exported) = exported {
+                exported.ignore_foreign_quotes(cells);
+            }
+        }
+        row
+    });
 
     let shape = TableShape {
-        columns: given
-            .iter()
-            .zip(&names)
-            .map(|(given, name)| (!given.is_empty(), columns.type_of(name)))
-            .collect(),
+        columns: columns.iter().map(|column| (column.has_name, column.kind)).collect(),
         null: table.null,
         has_escapes: table.escape == Some(Escape::Backslash),
     };
-    let rest = std::iter::from_fn(move || reader.next().transpose());
-    let mut rows = TableRows::new(first.into_iter().map(Ok).chain(rest), shape);
-    Ok(Box::new(move || {
-        let Some((line, cells)) = rows.next()? else { return Ok(None) };
-        let cells = match cells.and_then(|cells| check_width(cells, names.len())) {
-            Ok(cells) => cells,
-            Err(reason) => return Ok(Some((line, Err(reason)))),
-        };
-        let mut used = Vec::new();
-        for (at, cell) in cells
-            .iter()
-            .enumerate()
-            .filter(|(at, cell)| !given[*at].is_empty() || !cell.0.is_empty())
-        {
-            used.push((names[at].as_str(), rows.content(at, cell)?));
+    let mut table = Table {
+        rows: TableRows::new(rows, shape),
+        // The header of a single column looks like any other row.
+        header: (is_header && columns.len() > 1).then_some(first_texts),
+        columns,
+        exported,
+        spelling: Spelling { origin, decimal: table.decimal },
+        options: options.clone(),
+        notes: notes.clone(),
+    };
+    Ok(Box::new(move || table.next()))
+}
+
+/// The rows of a table after its header.
+struct Table<I> {
+    rows: TableRows<I>,
+    /// The cells of the header, which joined files repeat.
+    header: Option<Vec<String>>,
+    columns: Vec<TableColumn>,
+    exported: Option<ExportedTable>,
+    spelling: Spelling,
+    options: FormatOptions,
+    notes: InputNotes,
+}
+
+impl<I: Iterator<Item = io::Result<TableRow>>> Table<I> {
+    fn next(&mut self) -> io::Result<Option<InputRow>> {
+        loop {
+            let Some((line, cells)) = self.rows.next()? else { return Ok(None) };
+            let cells = match cells.and_then(|cells| check_width(cells, self.columns.len())) {
+                Ok(cells) => cells,
+                Err(reason) => return Ok(Some((line, Err(reason)))),
+            };
+            let texts = cells.iter().map(|cell| cell.0.trim());
+            if self.header.as_ref().is_some_and(|header| texts.eq(header)) {
+                self.notes.add(line, "this repetition of the header is left out");
+                continue;
+            }
+            if self.spelling.origin == TableOrigin::Unknown {
+                self.note_doubts(line, &cells);
+            }
+            return Ok(Some((line, self.record(line, &cells)?.map(Some))));
         }
-        Ok(Some((line, columns.record(&used).map(Some))))
-    }))
+    }
+
+    /// Returns the record of a row, or the reason why it has none.
+    fn record(&mut self, line: u64, cells: &[TableCell]) -> io::Result<Result<String, String>> {
+        let mut values = Vec::new();
+        for (at, cell) in cells.iter().enumerate() {
+            values.push(self.content(line, at, cell)?);
+        }
+        let mut used = Vec::new();
+        for (column, value) in self.columns.iter().zip(&values) {
+            let cell = match value {
+                CellContent::LeftOut => continue,
+                CellContent::Blank(json) => RowCell::Json(json),
+                CellContent::Value(CellValue { text, json }) => RowCell::Written { text, json },
+            };
+            used.push((column.name.as_str(), cell));
+        }
+
+        let options: &Columns = &self.options.columns;
+        match self.exported {
+            Some(exported) => exported
+                .record(&used, options)
+                .map_err(|reason| invalid(format!("line {line}, {reason}"))),
+            None => Ok(options.record(&used)),
+        }
+    }
+
+    /// Reads the cell in the column at position `at`.
+    fn content<'a>(
+        &mut self,
+        line: u64,
+        at: usize,
+        cell: &'a TableCell,
+    ) -> io::Result<CellContent<'a>> {
+        let column = &self.columns[at];
+        let ambiguous = |reason: &str| {
+            let name = excerpt(&column.name, EXCERPT_CHARS);
+            invalid(format!("line {line}, column `{name}`: {reason}"))
+        };
+        let TableCell(text, blank) = cell;
+        let null = self.options.table.null;
+        let is_leading = self.exported.is_some_and(|exported| at < exported.leading_count);
+
+        if text.is_empty() && !is_leading {
+            let is_bare = *blank == Blank::Unquoted;
+            if !column.has_name || is_bare && null == Some(NullCells::Missing) {
+                return Ok(CellContent::LeftOut);
+            }
+            if self.exported.is_some() && null.is_none() {
+                return if is_bare {
+                    Err(ambiguous(NULL_OR_MISSING))
+                } else {
+                    Ok(CellContent::Blank("\"\""))
+                };
+            }
+        }
+        if !is_leading && let Some(json) = self.rows.content(at, cell)? {
+            return Ok(CellContent::Blank(json));
+        }
+        let mut value = self.spelling.read(cell, column);
+        if value.is_err() && numbers::is_grouped_integer(text) && self.rows.groups_by_commas()? {
+            value = Spelling { decimal: Some(Decimal::Point), ..self.spelling }.read(cell, column);
+        }
+        value.map(CellContent::Value).map_err(|reason| ambiguous(&reason))
+    }
+
+    /// Notes what is read as it stands, but may be meant otherwise.
+    fn note_doubts(&self, line: u64, cells: &[TableCell]) {
+        let is_total = |(TableCell(text, _), column): (&TableCell, &TableColumn)| {
+            let text = text.trim_end_matches(':');
+            column.is_key && TOTALS.iter().any(|word| text.eq_ignore_ascii_case(word))
+        };
+        if cells.iter().zip(&self.columns).any(is_total) {
+            self.notes.add(line, "this row looks like a total, but is imported like the others");
+        }
+        if self.options.table.escape.is_none() && cells.iter().any(|cell| cell.0.contains(r"\\")) {
+            self.notes.add(line, "double backslashes stay; if they are escapes, use --format cqlsh or --escape backslash");
+        }
+        if cells.iter().any(|cell| csv_cells::unprotected(&cell.0).is_some()) {
+            self.notes.add(line, KEPT_APOSTROPHE);
+        }
+    }
+}
+
+enum CellContent<'a> {
+    /// The row has no such field.
+    LeftOut,
+    /// The JSON of a cell without content.
+    Blank(&'static str),
+    Value(CellValue<'a>),
+}
+
+/// Counts the cells that follow their delimiter after a space; 0 if others follow it directly.
+fn spaced_count(cells: &[TableCell]) -> usize {
+    let bare = cells[1..].iter().filter(|cell| cell.1 == Blank::Unquoted && !cell.0.is_empty());
+    if bare.clone().all(|cell| cell.0.starts_with(' ')) { bare.count() } else { 0 }
+}
+
+/// Removes the spaces around the cells of a row such as `a, b, c`. One cell that begins with a
+/// space can be a string that does, unless the header has spaces, too.
+fn trim_spaced(cells: &mut [TableCell], header_has_spaces: bool) {
+    if header_has_spaces || spaced_count(cells) > 1 {
+        for TableCell(text, _) in cells.iter_mut().filter(|cell| cell.1 == Blank::Unquoted) {
+            *text = text.trim_matches(' ').to_owned();
+        }
+    }
 }
 
 fn check_width(cells: Vec<TableCell>, wanted: usize) -> Result<Vec<TableCell>, String> {
@@ -149,49 +300,6 @@ fn check_width(cells: Vec<TableCell>, wanted: usize) -> Result<Vec<TableCell>, S
     }
     let remedy = "check --delimiter, --quote, --escape and --columns, or put quotes around a cell";
     Err(format!("{}, but the table has {wanted}; {remedy}", plural(cells.len(), "column")))
-}
-
-/// Chooses the delimiter by the first line. A wrong choice shows in the names of a header, but not
-/// in data such as `1;2,5`.
-fn guess_delimiter(first: &str, has_header: bool) -> io::Result<char> {
-    let found: Vec<_> = DELIMITERS.into_iter().filter(|one| first.contains(*one)).collect();
-    match found[..] {
-        [one] | [one @ '\t', ..] => Ok(one),
-        _ if has_header => {
-            Ok(found.into_iter().max_by_key(|one| first.matches(*one).count()).unwrap_or(','))
-        }
-        _ => Err(invalid(
-            "cannot detect the delimiter from the first line; name it with --delimiter",
-        )),
-    }
-}
-
-fn check_names(names: &[String], columns: &Columns) -> io::Result<()> {
-    let all = || names.iter().map(String::as_str);
-    if columns.keys.is_empty() {
-        return Err(needs_key(all()));
-    }
-    let keys = columns
-        .keys
-        .iter()
-        .filter(|key| !path_steps(key).first().is_some_and(|name| names.contains(name)));
-    if let Some(missing) =
-        keys.chain(columns.types.iter().map(|(name, _)| name)).find(|name| !names.contains(name))
-    {
-        let remedy =
-            "if these are not its names, use --delimiter, --skip-lines, --columns or --no-header";
-        return Err(invalid(format!(
-            "the table has no column `{missing}`, but {}; {remedy}",
-            listed(all())
-        )));
-    }
-    let remedy = "give other names with --skip-lines 1 --columns NAME,...";
-    match names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
-        Some((at, name)) => {
-            Err(invalid(format!("column {} of the header repeats `{name}`; {remedy}", at + 1)))
-        }
-        None => Ok(()),
-    }
 }
 
 fn delimiter(text: &str) -> Result<String, &'static str> {
@@ -204,157 +312,9 @@ fn delimiter(text: &str) -> Result<String, &'static str> {
     }
 }
 
-struct TableReader<R> {
-    text: R,
-    delimiter: String,
-    quote: Option<u8>,
-    /// Whether the table looks like a dump of MySQL or PostgreSQL, in which a quote is an ordinary
-    /// character.
-    are_quotes_ambiguous: bool,
-    escape: Option<Escape>,
-    /// The number of the last line that was read.
-    line: u64,
-    /// The lines of the current row so far, each with a line feed, and the position in them.
-    row: Vec<u8>,
-    at: usize,
-}
-
-impl<R: BufRead> TableReader<R> {
-    /// Reads the next row that is not empty.
-    fn next(&mut self) -> io::Result<Option<TableRow>> {
-        loop {
-            self.row.clear();
-            self.at = 0;
-            if !self.read_line()? {
-                return Ok(None);
-            }
-
-            // PostgreSQL ends its data with this line.
-            if self.escape == Some(Escape::Backslash) && self.row.trim_ascii_end() == b"\\." {
-                continue;
-            }
-
-            let line = self.line;
-            let mut cells = Vec::new();
-            loop {
-                let column = cells.len() + 1;
-                cells.push(
-                    self.cell().map_err(|error| {
-                        invalid(format!("line {line}, column {column}: {error}"))
-                    })?,
-                );
-                if !self.row[self.at..].starts_with(self.delimiter.as_bytes()) {
-                    break;
-                }
-                self.at += self.delimiter.len();
-            }
-
-            let text = |((cell, blank), column): ((Vec<u8>, Blank), usize)| {
-                let remedy = "convert the file, for example with `iconv -f windows-1252 -t utf-8`";
-                String::from_utf8(cell)
-                    .map(|text| TableCell(text, blank))
-                    .map_err(|_| format!("column {column} is not UTF-8; {remedy}"))
-            };
-            if cells.iter().any(|(cell, _)| !cell.trim_ascii().is_empty()) {
-                return Ok(Some((line, cells.into_iter().zip(1..).map(text).collect())));
-            }
-        }
-    }
-
-    /// Adds a line to the row. Returns false at the end of the text.
-    fn read_line(&mut self) -> io::Result<bool> {
-        let count =
-            self.text.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', &mut self.row)?;
-        if self.row.len() > LINE_BYTES_MAX {
-            return Err(invalid(format!(
-                "a row is longer than {LINE_BYTES_MAX} bytes; {QUOTE_REMEDY}"
-            )));
-        }
-        if !self.row.ends_with(b"\n") {
-            self.row.push(b'\n');
-        }
-        self.line += 1;
-        Ok(count > 0)
-    }
-
-    fn is_cell_end(&self, at: usize) -> bool {
-        matches!(self.row[at..], [b'\n'] | [b'\r', b'\n'])
-            || self.row[at..].starts_with(self.delimiter.as_bytes())
-    }
-
-    /// Reads a cell, up to the delimiter or line end after it.
-    fn cell(&mut self) -> io::Result<(Vec<u8>, Blank)> {
-        if self.row[self.at..].starts_with(b"\\N")
-            && self.is_cell_end(self.at + 2)
-            && self.has_escapes()?
-        {
-            self.at += 2;
-            return Ok((Vec::new(), Blank::Escaped));
-        }
-        let quote = self.quote.filter(|quote| self.row[self.at] == *quote);
-        if quote.is_some() && self.are_quotes_ambiguous {
-            return Err(invalid(
-                "the cell begins with a quote; choose --quote none or --quote double",
-            ));
-        }
-        self.at += usize::from(quote.is_some());
-
-        let mut cell = Vec::new();
-        loop {
-            if self.at == self.row.len() && !self.read_line()? {
-                let what = if quote.is_some() {
-                    "the quote is never closed"
-                } else {
-                    "the last line end is escaped"
-                };
-                return Err(invalid(format!("{what}; {QUOTE_REMEDY}")));
-            }
-            let (byte, length) = match self.row[self.at..] {
-                _ if quote.is_none() && self.is_cell_end(self.at) => {
-                    return Ok((cell, Blank::Unquoted));
-                }
-                [b'\\', b'"', ..] if quote.is_none() && self.has_escapes()? => (b'"', 2),
-                [b'\\', next, ..] if self.escape == Some(Escape::Backslash) => {
-                    self.unescaped(next).map_or((b'\\', 1), |byte| (byte, 2))
-                }
-                [byte, next, ..] if Some(byte) == quote && next == byte => (byte, 2),
-                [byte, ..] if Some(byte) == quote => break,
-                _ => (self.row[self.at], 1),
-            };
-            cell.push(byte);
-            self.at += length;
-        }
-
-        self.at += 1;
-        if self.is_cell_end(self.at) {
-            Ok((cell, Blank::Quoted))
-        } else {
-            Err(invalid(format!("text follows the quotes of a cell; {QUOTE_REMEDY}")))
-        }
-    }
-
-    /// Returns whether something that looks like an escape is one. Only the user can tell.
-    fn has_escapes(&self) -> io::Result<bool> {
-        let unknown = || {
-            invalid("the table seems to have escapes; choose --escape backslash or --escape none")
-        };
-        self.escape.map(|escape| escape == Escape::Backslash).ok_or_else(unknown)
-    }
-
-    /// Returns what a backslash and this byte stand for; `None` if they are no escape, and both
-    /// stay.
-    fn unescaped(&self, byte: u8) -> Option<u8> {
-        let control = b"0btnvfrZ"
-            .iter()
-            .position(|letter| *letter == byte)
-            .map(|at| b"\0\x08\t\n\x0b\x0c\r\x1a"[at]);
-        control.or((b"\\\"'\n\r".contains(&byte) || self.delimiter.as_bytes().contains(&byte))
-            .then_some(byte))
-    }
-}
-
 /// The delimiters that are recognized. A tab always wins; of others that are equally frequent, the
 /// later one.
 pub(super) const DELIMITERS: [char; 4] = ['\t', '|', ';', ','];
-const QUOTE_REMEDY: &str =
-    "try --escape backslash, --quote none or --delimiter, or write a quote inside a cell twice";
+const TOTALS: [&str; 5] = ["total", "totals", "subtotal", "grand total", "sum"];
+const KEPT_APOSTROPHE: &str = "the apostrophe before a formula stays; it is removed only if the header begins as that of an export, with `key,written_at`";
+const NULL_OR_MISSING: &str = "in an export, an empty cell can be null or a missing field; choose --null unquoted or --null missing";

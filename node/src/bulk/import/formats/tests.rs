@@ -5,12 +5,30 @@ use clap::{Args, Command, FromArgMatches};
 use super::columns::member;
 use super::*;
 
+mod saved_tables;
+
 fn open(text: impl Read + 'static, options: &str) -> io::Result<Box<dyn Read>> {
-    let words =
-        format!("import {options} {}", if options.contains("--key") { "" } else { "--key id" });
+    let key = if options.contains("--key") { "" } else { "--key id" };
+    open_with(text, &format!("{options} {key}"), &InputNotes::default())
+}
+
+fn open_with(
+    text: impl Read + 'static,
+    options: &str,
+    notes: &InputNotes,
+) -> io::Result<Box<dyn Read>> {
+    let words = format!("import {options}");
     let matches = FormatOptions::augment_args(Command::new("import"))
         .try_get_matches_from(words.split_whitespace());
-    Ok(lines(Box::new(text), &FormatOptions::from_arg_matches(&matches.unwrap()).unwrap())?.0)
+    Ok(lines(Box::new(text), &FormatOptions::from_arg_matches(&matches.unwrap()).unwrap(), notes)?
+        .0)
+}
+
+/// Returns the notes about a text.
+fn notes_of(text: &str, options: &str) -> String {
+    let notes = InputNotes::default();
+    io::read_to_string(open_with(Cursor::new(text.to_owned()), options, &notes).unwrap()).unwrap();
+    notes.texts("row").concat()
 }
 
 /// Converts a text, by default with the key `id`. Returns the lines, or the error of the read.
@@ -43,7 +61,7 @@ fn every_format_gives_the_same_record() {
 
 #[test]
 fn a_row_keeps_the_number_of_its_first_line_and_its_error_names_the_column() {
-    for end in ["\n", "\r\n"] {
+    for end in ["\n", "\r\n", "\r"] {
         let text = ["id,n,say", "", "a,1,\"two", "lines\"", "b,x,", "c", ",1,"].join(end);
         let lines = converted(&text, "--type n=number").unwrap();
         assert!(lines[2].starts_with(r#"{"key":"a""#), "{lines:?}");
@@ -71,7 +89,6 @@ fn input_whose_rows_cannot_be_told_apart_is_refused_with_its_position() {
     for (text, reason) in [
         ("id,say\na,ok\nb,\"open\nc,swallowed\n", "line 3, column 2: the quote is never closed"),
         ("id,n\n1,\"a\n2,b\n3,\"c\"\n", "line 2, column 2: text follows the quotes"),
-        ("id,n\r1,a\r", "carriage return"),
         ("name,age\nAda,3", "the table has no column `id`, but `name`, `age`"),
         ("id,a,a\n1,2,3", "column 3 of the header repeats `a`"),
         ("[{\"id\":1},\n {\"id\" 2}]", "line 2, column 8: expected `:`"),
@@ -185,7 +202,7 @@ fn only_the_winning_revisions_of_live_documents_are_read_from_couchdb() {
         [WINNER,{"_id":"a","_rev":"11-a","_deleted":true},{"_id":"a","_rev":"9-z"}]
         {"marker":"@cloudant/couchbackup:resume"}
         [{"_id":"b","_rev":"2-b","_deleted":true}]"#;
-    for options in ["--key _id", "--key _id --format json"] {
+    for options in ["--key _id", "--key _id --format couchdb"] {
         assert_eq!(values(&all_docs.replace("WINNER", winner), options), format!("-{winner}"));
         assert_eq!(values(&backup.replace("WINNER", winner), options), format!("--{winner}-"));
     }
@@ -216,6 +233,9 @@ fn rows_that_only_resemble_a_dump_stay_as_they_are() {
         (r#"{"id":1,"doc":{"_id":"a","_rev":"1-x","id":"z"}}"#, ""),
         (r#"{"_id":"a","_rev":"1-x","id":1}"#, ""),
         (r#"{"_id":"a","_rev":"1-x","_deleted":true,"id":1}"#, "--format ndjson"),
+        (r#"{"_id":"a","_rev":"1-x","_deleted":true,"id":1}"#, "--format json"),
+        (r#"{"_id":"a","_rev":"1-x","_deleted":true,"id":1}"#, "--format mongodb"),
+        (r#"{"db_type":"a","db_info":{},"id":1}"#, "--format ndjson"),
         (r#"{"Item":"apple","Count":3}"#, "--key Item"),
         (r#"{"offset":1,"rows":3}"#, "--key offset"),
     ] {
@@ -305,7 +325,9 @@ fn extended_json_of_mongodb_becomes_plain_in_any_row_and_at_any_depth() {
         (r#"{"$date":{"$numberLong":"1700000000500"}}"#, date),
         (r#"{"$date":"2023-11-14T22:13:20.5Z"}"#, date),
         (r#"{"$date":"2023-11-14T18:43:20.500-0330"}"#, date),
+        (r#"{"$date":"2023-11-14t22:13:20.5009z"}"#, date),
         (r#"{"$date":"1970-01-01T01:00:00+01:00"}"#, r#""1970-01-01T00:00:00.000Z""#),
+        (r#"{"$date":"1970-01-01T01:00:00+0100"}"#, r#""1970-01-01T00:00:00.000Z""#),
         (r#"{"$date":-1}"#, r#""1969-12-31T23:59:59.999Z""#),
         (r#"{"$binary":"AA==","$type":"00"}"#, r#""AA==""#),
         (
@@ -335,4 +357,36 @@ fn extended_json_of_mongodb_becomes_plain_in_any_row_and_at_any_depth() {
             r#"{"_id":7}{"_id":"ab"}"#
         );
     }
+}
+
+#[test]
+fn a_dump_that_lacks_attachments_or_pages_says_so() {
+    let document = |id: &str, attachment: &str| {
+        format!(r#"{{"_id":"{id}","_rev":"1-a","_attachments":{{"a":{attachment}}}}}"#)
+    };
+    let notes = |text: String| notes_of(&text, "--key _id");
+    assert!(notes(document("a", r#"{"stub":true}"#)).contains("row 1: the content"));
+    assert!(notes(document("_design/a", r#"{"data":""}"#)).contains("design document"));
+    assert_eq!(notes(document("a", r#"{"data":"AA=="}"#)), "");
+
+    let page = |more: &str| format!(r#"{{"Items":[{{"_id":{{"S":"a"}}}}]{more}}}"#);
+    let continued = page(r#","LastEvaluatedKey":{"_id":{"S":"a"}}"#);
+    for text in [continued.clone(), page("") + &page(r#","NextToken":"x""#)] {
+        assert!(notes(text).contains("further pages"));
+    }
+    for text in [continued + &page(""), page(r#","LastEvaluatedKey":null"#)] {
+        assert_eq!(notes(text), "");
+    }
+}
+
+#[test]
+fn json_can_have_any_line_ends() {
+    assert_eq!(values("{\"id\":1}\r{\"id\":2}\r", ""), r#"{"id":1}{"id":2}"#);
+}
+
+#[test]
+fn plain_rows_of_an_export_are_refused_by_name() {
+    let row = r#"{"key":"a","value":{},"written_at":"2027-01-04T09:30:12.345Z"}"#;
+    let error = open_with(row.as_bytes(), "", &InputNotes::default()).err().unwrap();
+    assert!(error.to_string().contains("--plain"), "{error}");
 }

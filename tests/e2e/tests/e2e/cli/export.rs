@@ -71,7 +71,7 @@ c","{{""city"":""Turin""}}"
     );
 
     ok("export docs/todos --csv --output todos.csv");
-    ok("import app todos.csv --collection todos --key key --type to=json");
+    ok("import app todos.csv --collection todos --key key --null missing");
     let imported = &plain_rows(&dev, "app/todos")[0]["value"];
     assert_eq!(
         (&imported["title"], &imported["to"]["city"]),
@@ -83,25 +83,41 @@ c","{{""city"":""Turin""}}"
 }
 
 #[test]
-fn fields_that_end_with_their_document_do_so_in_a_copy_of_any_kind() {
+fn a_csv_export_has_no_formulas_and_imports_as_the_same_documents() {
     let dev = Dev::start_one();
     let ok = |command: &str| run(&dev, command).ok();
-    ok(r#"put docs/c/1 {"a":1} --document --expires-in 100000"#);
-    ok(r#"patch docs/c/1 {"b":{"c":2}} --add n=3 --set-add tags=x"#);
-    let exported = ok("export docs/c");
-    dev.place.write("dump", &exported);
-    ok("backup init backups");
-    ok("backup create backups --keyspace docs");
-    assert!(ok("backup export backups docs").contains(&exported));
-
-    let end = &plain_rows(&dev, "docs/c")[0]["lifetime"]["expires_at"];
-    for conflict in ["lww", "siblings", "delete_wins"] {
-        ok(&format!("import {conflict} dump --create --conflict {conflict}"));
-        ok(&format!("patch {conflict}/c/1 --add n=1 --set-add tags=y"));
-        let copy = &plain_rows(&dev, conflict)[0];
-        assert_eq!(copy["value"], json!({ "a": 1, "b": { "c": 2 }, "n": 4, "tags": ["x", "y"] }));
-        assert_eq!(copy["lifetime"], json!({ "expires_at": end }), "{conflict}");
+    let strings = [
+        "=1+1", "'=1", "-5", "@a", "10115", "TRUE", "NULL", "", " x", "12,5", "[1]", "\\N",
+        "a\r\nb",
+    ];
+    let others =
+        [json!(-5), json!(1e30), json!(u64::MAX), json!(false), json!(["a"]), json!({ "b": 1 })];
+    let mut records = String::new();
+    for (at, value) in strings.map(Value::from).into_iter().chain(others).enumerate() {
+        let mut document = json!({ "=2+2": value, "key": at });
+        if at % 2 == 0 {
+            document["even"] = json!(true);
+        }
+        let collection = format!("c{}", at % 2);
+        let record = json!({ "collection": collection, "key": format!("={at}"), "value": { "json": document } });
+        writeln!(records, "{record}").unwrap();
     }
+    dev.place.write("records", &records);
+    ok("import original records --documents --create --conflict lww");
+
+    let csv = ok("export original --csv");
+    let formulas: Vec<_> =
+        csv.split([',', '\n']).filter(|cell| cell.starts_with(['=', '@', '-'])).collect();
+    assert_eq!(formulas, ["-5"]);
+    dev.place.write("rows.csv", &csv);
+    ok("import copy rows.csv --null missing --documents --create --conflict lww");
+    assert_eq!(ok("find copy"), ok("find original"));
+
+    let exact = ok("export original/c0 --csv --exact-strings --prefix =0");
+    assert!(exact.contains("\n=0,") && exact.contains(",=1+1,"), "{exact}");
+    ok("export original/c1 --csv --exact-strings --where key=1 --output exact.csv");
+    ok("import copy exact.csv --collection c1 --documents");
+    assert_eq!(ok("find copy"), ok("find original"));
 }
 
 #[test]
@@ -128,6 +144,28 @@ fn a_misspelt_collection_or_field_replaces_no_file() {
     ] {
         run(&dev, &format!("export {no_match} --output good")).ok();
         assert_eq!(file(), "", "{no_match}");
+    }
+}
+
+#[test]
+fn fields_that_end_with_their_document_do_so_in_a_copy_of_any_kind() {
+    let dev = Dev::start_one();
+    let ok = |command: &str| run(&dev, command).ok();
+    ok(r#"put docs/c/1 {"a":1} --document --expires-in 100000"#);
+    ok(r#"patch docs/c/1 {"b":{"c":2}} --add n=3 --set-add tags=x"#);
+    let exported = ok("export docs/c");
+    dev.place.write("dump", &exported);
+    ok("backup init backups");
+    ok("backup create backups --keyspace docs");
+    assert!(ok("backup export backups docs").contains(&exported));
+
+    let end = &plain_rows(&dev, "docs/c")[0]["lifetime"]["expires_at"];
+    for conflict in ["lww", "siblings", "delete_wins"] {
+        ok(&format!("import {conflict} dump --create --conflict {conflict}"));
+        ok(&format!("patch {conflict}/c/1 --add n=1 --set-add tags=y"));
+        let copy = &plain_rows(&dev, conflict)[0];
+        assert_eq!(copy["value"], json!({ "a": 1, "b": { "c": 2 }, "n": 4, "tags": ["x", "y"] }));
+        assert_eq!(copy["lifetime"], json!({ "expires_at": end }), "{conflict}");
     }
 }
 

@@ -155,6 +155,34 @@ fn each_import_sets_the_counters_of_its_file_and_removes_nothing() {
 }
 
 #[test]
+fn an_ambiguous_file_writes_nothing_and_an_odd_column_is_named() {
+    let dev = Dev::start_one();
+    let rows: String = (0..300).map(|id| format!("{id};1.500;$3;[1]\n")).collect();
+    let import = |last: &[u8], options: &str| {
+        let table = [b"id;n;fee;tags\n", rows.as_bytes(), last].concat();
+        std::fs::write(dev.place.path("table"), table).unwrap();
+        let command = format!("import app table --collection c --key id {options}");
+        dev.run(&command.split_whitespace().collect::<Vec<_>>())
+    };
+    for (last, option) in [(&b"a;0,5;;"[..], "--decimal"), (b"K\xf6ln;1;;", "--encoding")] {
+        for options in ["", "--resume progress"] {
+            let done = import(last, options);
+            done.fails("input", 1);
+            assert!(done.err.contains("line 302") && done.err.contains(option), "{done:?}");
+        }
+    }
+    assert_eq!(dev.run(&["count", "app/c"]).ok(), "0\n");
+
+    let done = import(b"K\xf6ln;0,5;;", "--decimal comma --encoding windows-1252");
+    assert!(
+        done.err.contains("`fee` looks like numbers") && done.err.contains("tags=json"),
+        "{done:?}"
+    );
+    assert!(dev.run(&["count", "app/c", "--sum", "n"]).ok().contains("450000.5"));
+    assert!(dev.run(&["get", "app/c/Köln"]).ok().contains("\"Köln\""));
+}
+
+#[test]
 fn a_killed_import_of_a_stream_continues_and_counts_nothing_twice() {
     let dev = Dev::start();
     let lines: String = (0..4_000)

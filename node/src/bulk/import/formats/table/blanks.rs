@@ -1,5 +1,5 @@
-//! Decides what the empty cells of a table mean, and its cells `{}`. That depends on the other
-//! rows.
+//! Decides what the empty cells of a table mean, and its cells `{}` and `1,500`. That depends on
+//! the other rows.
 //!
 //! Shape: an empty cell can be written as `""`, as nothing, or as `\N` (`Blank`). If a table uses
 //! several of these, the last one in that order means null, and the others mean an empty text. `{}`
@@ -13,9 +13,10 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
 
-use super::columns::{ColumnType, RowCell};
-use super::literals;
+use super::numbers;
 use crate::bulk::import::decoding::invalid;
+use crate::bulk::import::formats::columns::ColumnType;
+use crate::bulk::import::formats::literals;
 
 /// The line on which a row begins, and its cells.
 pub(super) type TableRow = (u64, Result<Vec<TableCell>, String>);
@@ -24,27 +25,35 @@ pub(super) type TableRow = (u64, Result<Vec<TableCell>, String>);
 #[derive(Serialize, Deserialize)]
 pub(super) struct TableCell(pub(super) String, pub(super) Blank);
 
-/// How a cell is written, which matters only if it is empty.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum,
-)]
+/// How a cell is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Blank {
-    /// Every empty cell is null, also in quotes.
     #[serde(rename = "q")]
     Quoted,
-    /// An empty cell is null, but in quotes it is a string.
     #[serde(rename = "u")]
     Unquoted,
-    /// Only `\N` is null.
     #[serde(rename = "e")]
     Escaped,
+}
+
+/// The option `--null`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum NullCells {
+    /// Every empty cell is null, also in quotes.
+    Quoted,
+    /// An empty cell is null, but in quotes it is a string.
+    Unquoted,
+    /// Only `\N` is null.
+    Escaped,
+    /// An empty cell is a missing field, but in quotes it is a string.
+    Missing,
 }
 
 /// What the options and the header say about a table.
 pub(super) struct TableShape {
     /// For each column: whether it has a name, and its `--type`.
     pub(super) columns: Vec<(bool, Option<ColumnType>)>,
-    pub(super) null: Option<Blank>,
+    pub(super) null: Option<NullCells>,
     pub(super) has_escapes: bool,
 }
 
@@ -55,6 +64,7 @@ pub(super) struct TableRows<I> {
     blanks: BTreeSet<Blank>,
     /// For columns of JSON: whether the first braces with content are an array.
     has_arrays: BTreeMap<usize, bool>,
+    has_grouped_fraction: bool,
     ahead: RowQueue,
 }
 
@@ -66,6 +76,7 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
             shape,
             blanks: BTreeSet::new(),
             has_arrays: BTreeMap::new(),
+            has_grouped_fraction: false,
             ahead,
         }
     }
@@ -74,25 +85,28 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
         if self.ahead.start < self.ahead.end { self.ahead.pop().map(Some) } else { self.read() }
     }
 
-    /// Returns the content of a cell in the column at position `at`.
-    pub(super) fn content<'a>(
+    /// Returns the JSON of a cell in the column at position `at`; `None` if its meaning does not
+    /// depend on other rows.
+    pub(super) fn content(
         &mut self,
         at: usize,
-        cell: &'a TableCell,
-    ) -> io::Result<RowCell<'a>> {
+        cell: &TableCell,
+    ) -> io::Result<Option<&'static str>> {
         let TableCell(text, blank) = cell;
         let (_, kind) = self.shape.columns[at];
         if kind == Some(ColumnType::Json) && text.trim() == "{}" {
             let is_array = self.read_ahead_until(|rows| rows.has_arrays.contains_key(&at))?
                 && self.has_arrays[&at];
-            return Ok(RowCell::Json(if is_array { "[]" } else { "{}" }));
+            return Ok(Some(if is_array { "[]" } else { "{}" }));
         }
         if !text.is_empty() || kind.is_some_and(|kind| kind != ColumnType::Text) {
-            return Ok(RowCell::Text(text));
+            return Ok(None);
         }
 
         let is_text = match (self.shape.null, *blank) {
-            (Some(null), blank) => blank < null,
+            (Some(NullCells::Quoted), _) => false,
+            (Some(NullCells::Unquoted | NullCells::Missing), blank) => blank == Blank::Quoted,
+            (Some(NullCells::Escaped), blank) => blank != Blank::Escaped,
             (None, Blank::Escaped) => false,
             (None, Blank::Quoted) => {
                 kind.is_some()
@@ -105,7 +119,12 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
                         && !self.read_ahead_until(|rows| rows.blanks.contains(&Blank::Quoted))?)
             }
         };
-        Ok(RowCell::Json(if is_text { "\"\"" } else { "null" }))
+        Ok(Some(if is_text { "\"\"" } else { "null" }))
+    }
+
+    /// Returns whether any row shows that the commas in numbers separate thousands.
+    pub(super) fn groups_by_commas(&mut self) -> io::Result<bool> {
+        self.read_ahead_until(|rows| rows.has_grouped_fraction)
     }
 
     /// Reads ahead until the rows have shown something. Returns false if they end first.
@@ -125,6 +144,7 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
         for (at, (TableCell(text, blank), (has_name, kind))) in
             cells.iter().zip(&self.shape.columns).enumerate()
         {
+            self.has_grouped_fraction |= numbers::is_grouped_fraction(text);
             if text.is_empty() && *has_name {
                 self.blanks.insert(*blank);
             } else if *kind == Some(ColumnType::Json)
@@ -165,7 +185,7 @@ impl RowQueue {
     }
 }
 
-const REMEDY: &str = "set TMPDIR, or say with --null what empty cells mean";
+const REMEDY: &str = "set TMPDIR, or say with --null and --decimal what the cells mean";
 /// Most memory for rows that are read ahead. Guess: most tables decide within so many bytes, or
 /// end. With less, more tables need a temporary file.
 const MEMORY_BYTES_MAX: usize = 32 << 20;
