@@ -5,9 +5,9 @@
 //! the JSON API. Reasons: docs/design/browser.md#the-connection.
 //! Invariants: a connection without a WebSocket ends at most two minutes after its first byte or
 //! the end of its handshake (`secure`, `connection`), however slowly the other end sends or reads.
-//! That of a trusted proxy gets 75 s more. A connection ends sooner if another one takes its
-//! permit. Except for long work (`beside`), all code here runs on the thread that has accepted the
-//! connection.
+//! That of a trusted proxy gets 75 s more. A connection ends sooner if its client stalls (`stall`),
+//! or if another one takes its permit. Except for long work (`beside`), all code here runs on the
+//! thread that has accepted the connection.
 
 mod api;
 mod beside;
@@ -31,6 +31,7 @@ mod problem;
 mod request_id;
 mod routes;
 mod secure;
+mod stall;
 mod tenants;
 #[cfg(test)]
 mod tests;
@@ -132,6 +133,8 @@ pub(crate) struct HttpSetup {
     pub(crate) measured: Registry,
     /// Most WebSockets, and most other connections.
     pub(crate) connections_max: usize,
+    /// How long a client can stop in the middle of a body or of a response.
+    pub(crate) stall_max: Duration,
     /// The directory whose size the console shows.
     pub(crate) data_dir: PathBuf,
 }
@@ -145,6 +148,7 @@ pub(crate) struct HttpServer {
     /// The permits for open sockets: more than both limits admit, because displaced connections
     /// take a moment to close.
     sockets: Arc<Semaphore>,
+    stall_max: Duration,
     /// Each thread gets a copy with its own `commands`, `short_work` and `event_texts`.
     site: RouteState,
     data_dir: PathBuf,
@@ -152,7 +156,8 @@ pub(crate) struct HttpServer {
 
 impl HttpServer {
     pub(crate) fn new(setup: HttpSetup, web: Web) -> Self {
-        let HttpSetup { secure, access, files, measured, connections_max, data_dir } = setup;
+        let HttpSetup { secure, access, files, measured, connections_max, stall_max, data_dir } =
+            setup;
         // WebSockets and HTTP connections each use at most 3/8 of the process's files. The rest is
         // for data and other nodes.
         let connections_max = connections_max.min(open_files_max() / 8 * 3);
@@ -176,7 +181,7 @@ impl HttpServer {
         let limit = ConnectionLimit::new(connections_max);
         let sockets =
             Arc::new(Semaphore::new((open_files_max() / 5 * 4).min(Semaphore::MAX_PERMITS)));
-        Self { secure, access: Arc::new(access), limit, sockets, site, data_dir }
+        Self { secure, access: Arc::new(access), limit, sockets, stall_max, site, data_dir }
     }
 
     /// Serves HTTP connections on this thread until the node ends. The first thread also records
@@ -187,7 +192,8 @@ impl HttpServer {
         sender: EventSender,
         is_first: bool,
     ) -> OpenConnections {
-        let listener = CountingListener { listener, files: Arc::clone(&self.sockets) };
+        let stall_max = self.stall_max;
+        let listener = CountingListener { listener, files: Arc::clone(&self.sockets), stall_max };
         let (commands, receiver) = CommandSender::new();
         let short_work = FairSlots::new(1);
         let event_texts = Arc::default();
@@ -205,7 +211,7 @@ impl HttpServer {
         let acceptor = HttpAcceptor {
             secure,
             access,
-            routes: Rc::new(Middleware::new(site)),
+            routes: Rc::new(Middleware::new(site, stall_max)),
             limit,
             shares: Rc::clone(&shares),
             open: open.clone(),

@@ -8,6 +8,8 @@
 //! Invariant: a limit is at least 1, and small enough that what it allows fits into a frame and the
 //! codec.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use shoal_core::node::NodeLimits;
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
@@ -38,9 +40,15 @@ pub struct LinkLimits {
     pub in_flight_bytes_max: usize,
     /// Maximum bytes that wait for a slow reader. Beyond that, its connection ends.
     pub outbox_bytes_max: usize,
-    /// How long a client or node can read nothing of what waits for it, in ms, before its
-    /// connection ends.
+    /// How long a client or node can read nothing of what waits for it, or a client can stop in the
+    /// middle of a body, in ms, before its connection ends.
     pub stalled_ms_max: usize,
+}
+
+impl LinkLimits {
+    pub(crate) const fn stall_max(&self) -> Duration {
+        Duration::from_millis(self.stalled_ms_max as u64)
+    }
 }
 
 impl ServerLimits {
@@ -226,7 +234,8 @@ limits! {
     link_request_bytes_max: link.in_flight_bytes_max, "BYTES", usize::MAX;
     /// Maximum bytes that wait for one slow reader. Beyond that, its connection ends.
     link_outbox_bytes_max: link.outbox_bytes_max, "BYTES", usize::MAX;
-    /// How long a client or node can read nothing of what waits for it before its connection ends.
+    /// How long a client or node can read nothing of what waits for it, or a client can stop in the
+    /// middle of a body, before its connection ends.
     link_stalled_ms_max: link.stalled_ms_max, "MS", DAY_MS;
     /// Memory for objects: those that are not in the rows file yet, and the cache.
     memory_bytes_max: node.storage.bytes, "BYTES", usize::MAX;

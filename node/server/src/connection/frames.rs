@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use super::load::{is_large, reserve_and_read};
 use super::outbox::{LinkEnd, Outbox};
 use super::receipts::ReceiptClock;
+use crate::limits::time_shares::unless_stalled;
 
 /// Splits a stream into frames.
 pub(crate) struct Frames<R> {
@@ -81,7 +82,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         let read = async {
             loop {
                 received.store(self.frames.buffer().len(), Relaxed);
-                self.read_with_receipt(outbox).await?;
+                let read = unless_stalled(outbox.stall_max(), self.read_with_receipt(outbox)).await;
+                read.ok_or_else(|| protocol_error("the client has stalled in a request"))??;
                 if let Some(frame) = self.frames.next_frame().map_err(malformed)? {
                     return Ok(frame);
                 }

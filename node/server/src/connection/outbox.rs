@@ -212,6 +212,11 @@ impl Outbox {
         self.inner.borrow().share.as_ref().map(|share| share.requests.account().clone())
     }
 
+    /// Returns how long the other end can stall before its connection ends.
+    pub(crate) const fn stall_max(&self) -> Duration {
+        self.limits.stall_max()
+    }
+
     /// Returns the outbox for one stream of this link.
     pub(crate) fn stream(&self, stream: LinkStream) -> &Self {
         let create = || {
@@ -590,7 +595,7 @@ impl Outbox {
         mut chunk: &[u8],
     ) -> Result<(), LinkEnd> {
         let ms = self.limits.stalled_ms_max;
-        let stall_max = Duration::from_millis(ms as u64);
+        let stall_max = self.stall_max();
         while !chunk.is_empty() {
             let written = unless_stalled(stall_max, writer.write(chunk))
                 .await

@@ -137,11 +137,9 @@ pub(super) async fn take_body(
             caller.held.add(Some(reservation));
             body
         }
-        None => upload::collect(Body::new(body), bytes_max, |_| true).await,
+        None => upload::collect(Body::new(body), bytes_max, |_| true).await?,
     };
 
-    // If the client has disconnected, it reads no response. So the only error that matters here is
-    // a body that is too large.
     Ok(body.ok_or(too_large)?)
 }
 

@@ -2,27 +2,32 @@
 //!
 //! The limits of connections do not ensure that: a connection that has lost its permit stays open
 //! until its task runs, perhaps on another thread.
-//! Invariant: each accepted socket has a permit of `files` until it is closed, also after it has
-//! become a WebSocket.
+//! Invariants: each accepted socket has a permit of `files` until it is closed, and its writes fail
+//! if its client reads nothing for `stall_max`. Both hold below TLS and WebSockets, too.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::stall::StallTimer;
+
 pub(super) struct CountingListener {
     pub(super) listener: TcpListener,
     /// The listeners of all threads share these permits.
     pub(super) files: Arc<Semaphore>,
+    pub(super) stall_max: Duration,
 }
 
 pub(super) struct CountedStream {
     pub(super) socket: TcpStream,
+    unread: StallTimer,
     _file: OwnedSemaphorePermit,
 }
 
@@ -31,7 +36,22 @@ impl CountingListener {
     pub(super) async fn accept(&self) -> io::Result<(CountedStream, SocketAddr)> {
         let file = Arc::clone(&self.files).acquire_owned().await.map_err(io::Error::other)?;
         let (socket, from) = self.listener.accept().await?;
-        Ok((CountedStream { socket, _file: file }, from))
+        Ok((CountedStream { socket, unread: StallTimer::new(self.stall_max), _file: file }, from))
+    }
+}
+
+impl CountedStream {
+    /// Passes on the result of a write, unless the client has read nothing for too long.
+    fn check_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        written: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        Poll::Ready(ready!(self.unread.check(cx, written)).unwrap_or_else(|stalled| {
+            // Reset the connection. An orderly end would wait in the kernel behind the unread data.
+            self.socket.set_zero_linger()?;
+            Err(io::Error::new(io::ErrorKind::TimedOut, stalled))
+        }))
     }
 }
 
@@ -51,7 +71,8 @@ impl AsyncWrite for CountedStream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write(cx, bytes)
+        let written = Pin::new(&mut self.socket).poll_write(cx, bytes);
+        self.check_write(cx, written)
     }
 
     fn poll_write_vectored(
@@ -59,7 +80,8 @@ impl AsyncWrite for CountedStream {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write_vectored(cx, parts)
+        let written = Pin::new(&mut self.socket).poll_write_vectored(cx, parts);
+        self.check_write(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -86,7 +108,11 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _clients =
             [(); 2].map(|()| std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap());
-        let listener = CountingListener { listener, files: Arc::new(Semaphore::new(1)) };
+        let listener = CountingListener {
+            listener,
+            files: Arc::new(Semaphore::new(1)),
+            stall_max: Duration::MAX,
+        };
 
         let first = listener.accept().await.unwrap();
         assert!(listener.accept().now_or_never().is_none());

@@ -6,6 +6,7 @@
 //! Invariant: every request passes `check_origin` before its handler.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::{Body, HttpBody, to_bytes};
@@ -35,14 +36,16 @@ pub(super) struct Middleware {
     site: Arc<RouteState>,
     routes: TowerToHyperService<Router>,
     ids: RequestIds,
+    stall_max: Duration,
 }
 
 impl Middleware {
-    pub(super) fn new(site: Arc<RouteState>) -> Self {
+    pub(super) fn new(site: Arc<RouteState>, stall_max: Duration) -> Self {
         Self {
             routes: TowerToHyperService::new(routes(Arc::clone(&site))),
             site,
             ids: RequestIds::new(),
+            stall_max,
         }
     }
 
@@ -54,7 +57,7 @@ impl Middleware {
         if let Some(access) = &link.proxies {
             link.permit.forwards_for(forwarded::client(request.headers(), access));
         }
-        let (mut request, body) = upload::receive(request).into_parts();
+        let (mut request, body) = upload::receive(request, self.stall_max).into_parts();
         let id = self.ids.of(&request.headers);
         let method = request.method.clone();
         let origin = request.headers.get(ORIGIN).cloned();

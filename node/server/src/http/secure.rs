@@ -168,6 +168,8 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use futures_util::FutureExt;
     use rustls::{ClientConfig, RootCertStore};
     use rustls_pki_types::pem::PemObject;
@@ -232,7 +234,11 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (secure, tls) = tls_ends(address);
-        let listener = CountingListener { listener, files: Arc::new(Semaphore::new(2)) };
+        let listener = CountingListener {
+            listener,
+            files: Arc::new(Semaphore::new(2)),
+            stall_max: Duration::MAX,
+        };
         let open = async || {
             let (stream, _) = listener.accept().await.unwrap();
             let permit = Arc::new(ConnectionLimit::new(1).enter(None).unwrap());

@@ -33,6 +33,7 @@ fn start(access: AccessConfig, connections_max: usize) -> SocketAddr {
         files: Files::built_in(),
         measured: Registry::default(),
         connections_max,
+        stall_max: config.limits.link.stall_max(),
         data_dir: config.data_dir.clone(),
     };
     let web = Web::new(

@@ -240,6 +240,7 @@ fn http_setup(
         access: config.access.clone(),
         measured: registry,
         connections_max: config.limits.load.connections_max,
+        stall_max: config.limits.link.stall_max(),
         data_dir: config.data_dir.clone(),
     })
 }

@@ -13,6 +13,7 @@ mod meeting;
 mod members;
 mod refusals;
 mod scope;
+mod stalls;
 mod start;
 mod tracing;
 mod web;

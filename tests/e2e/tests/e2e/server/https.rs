@@ -24,7 +24,7 @@ use super::caller::{Lone, config, secret, serving};
 use super::web::page::{Page, fetch, fetch_over, websocket_over};
 
 /// Connects as a client that trusts this authority (PEM) and expects a node with this name.
-async fn dial(
+pub(super) async fn dial(
     address: SocketAddr,
     name: &str,
     authority: &str,
@@ -43,7 +43,7 @@ async fn dial(
     connector.connect(name, stream).await
 }
 
-fn own_authority() -> String {
+pub(super) fn own_authority() -> String {
     HttpsAuthority::derive(&secret(1)).unwrap().pem().to_owned()
 }
 

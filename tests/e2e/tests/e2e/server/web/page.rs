@@ -62,7 +62,7 @@ impl Page {
     }
 
     /// Returns the next frame; `None` if the stream ended properly.
-    pub(super) async fn frame(&mut self) -> Option<Frame> {
+    pub(in crate::server) async fn frame(&mut self) -> Option<Frame> {
         loop {
             if let Some(frame) = self.frames.next_frame().unwrap() {
                 return Some(frame);
@@ -90,6 +90,12 @@ impl Page {
             .await
             .unwrap();
         self.hear(FrameKind::Response).await
+    }
+
+    /// Begins a request of about this size, and does not finish it.
+    pub(in crate::server) async fn send_all_but_the_last_byte(&mut self, bytes: usize) {
+        let request = frame(FrameKind::Request, 1, &"x".repeat(bytes));
+        self.stream.write_all(&request[..request.len() - 1]).await.unwrap();
     }
 
     pub(in crate::server) async fn status(&mut self) -> Status {
@@ -171,7 +177,10 @@ pub(super) async fn say_in_one_message(address: SocketAddr, bytes_count: usize) 
 
 /// Opens a WebSocket and returns it as a stream. Data written at once is sent in one message if it
 /// fits.
-pub(super) async fn websocket(address: SocketAddr, origin: Option<&str>) -> Result<Open, Error> {
+pub(in crate::server) async fn websocket(
+    address: SocketAddr,
+    origin: Option<&str>,
+) -> Result<Open, Error> {
     Ok(piped(socket(address, origin).await?))
 }
 
