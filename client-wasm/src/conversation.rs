@@ -60,7 +60,7 @@ impl Conversation {
             session: session.map(|(grant, _)| grant),
             access_token,
             software,
-            features: Features::OWN,
+            features: Features::PROGRESS,
             claim: session.map_or(SessionClaim::InUse, |(_, claim)| claim),
         };
         frame(FrameKind::Hello, RequestId(0), |out| codec::encode_to(&hello, out))
@@ -96,14 +96,15 @@ impl Conversation {
                 FrameKind::Goodbye => {
                     NodeMessage::Goodbye(codec::decode(&frame.body).map_err(|_| ConversationError)?)
                 }
+                // Their bytes have shown the host that the node is alive, while a ping waits behind
+                // a large request.
+                FrameKind::Progress | FrameKind::Receipt => continue,
                 FrameKind::Hello
                 | FrameKind::Welcome
                 | FrameKind::Request
                 | FrameKind::Response
                 | FrameKind::Gossip
-                | FrameKind::Trace
-                | FrameKind::Progress
-                | FrameKind::Receipt => return Err(ConversationError),
+                | FrameKind::Trace => return Err(ConversationError),
             });
         }
         Ok(messages)
@@ -212,6 +213,28 @@ mod tests {
                 NodeMessage::Welcome(welcome()),
                 NodeMessage::Response { request: RequestId(7), response: refusal }
             ]
+        );
+    }
+
+    #[test]
+    fn a_page_asks_for_receipts_and_reads_on_after_them() {
+        let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
+        frames.buffer().extend_from_slice(&Conversation::hello(None, None));
+        let hello: ClientHello =
+            codec::decode(&frames.next_frame().unwrap().unwrap().body).unwrap();
+        assert!(hello.features.contains(Features::PROGRESS));
+
+        let bytes = [
+            frame(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome(), out)),
+            frame(FrameKind::Receipt, RequestId(7), |_| ()),
+            frame(FrameKind::Progress, RequestId(7), |_| ()),
+            frame(FrameKind::Goodbye, RequestId(0), |out| {
+                codec::encode_to(&RequestError::DiskFull, out)
+            }),
+        ];
+        assert_eq!(
+            Conversation::default().received(&bytes.concat()).unwrap(),
+            [NodeMessage::Welcome(welcome()), NodeMessage::Goodbye(RequestError::DiskFull)]
         );
     }
 

@@ -406,7 +406,10 @@ impl Tab {
             match effect {
                 Effect::Commit(records) => out.push(Action::Commit(records)),
                 Effect::Send { request, body, session } => {
-                    let call = self.call(request, BrowserRequest::Data(body), DEADLINE_MS);
+                    let bytes =
+                        if let DataRequest::Write(write) = &body { write.delta.len() } else { 0 };
+                    let deadline_ms = DEADLINE_MS + bytes as u32 / SLOW_BYTES_PER_MS;
+                    let call = self.call(request, BrowserRequest::Data(body), deadline_ms);
                     self.send(request, &BrowserCall { session, ..call }, out);
                 }
                 Effect::Watch { collection, cursor } => {
@@ -558,6 +561,9 @@ const QUERY_BIT: u64 = 1 << 63;
 /// How long a node may take to respond to a request. Guess: a shorter time fails requests that a
 /// busy node would have served. A longer one delays the retry when replicas are silent.
 pub(crate) const DEADLINE_MS: u32 = 5_000;
+/// A write gets the further time that it needs between the nodes at this rate. Guess: its part of a
+/// narrow link. A write that ends at its deadline is sent again, and would then never fit.
+const SLOW_BYTES_PER_MS: u32 = 32;
 /// Largest jump of the browser's clock after which a connection is kept, in ms. A node tolerates
 /// the same error of its own clock.
 const CLOCK_STEP_MS_MAX: u64 = 5_000;

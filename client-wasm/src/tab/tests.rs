@@ -27,6 +27,8 @@ use crate::replica::{Basis, Failure, KeyRange};
 struct Rig {
     tab: Tab,
     in_flight: Vec<(RequestId, ClientRequest)>,
+    /// That of the latest request.
+    deadline_ms: u32,
     told: Vec<Action>,
     commits: Vec<Vec<StoredRecord>>,
 }
@@ -59,6 +61,7 @@ impl Rig {
         let mut rig = Self {
             tab: Tab::load(Vec::new(), 1).unwrap(),
             in_flight: Vec::new(),
+            deadline_ms: 0,
             told: Vec::new(),
             commits: Vec::new(),
         };
@@ -99,6 +102,7 @@ impl Rig {
         let frame = frames.next_frame().unwrap().unwrap();
         if frame.kind == FrameKind::Request {
             let call: ClientCall = codec::decode(&frame.body).unwrap();
+            self.deadline_ms = call.deadline_ms;
             self.in_flight.push((frame.request, call.request));
         }
     }
@@ -205,6 +209,21 @@ fn a_held_collection_is_listed_and_then_followed() {
     assert!(
         matches!(&rig.in_flight[..], [(_, Data(DataRequest::Watch(watch)))] if watch.cursor == Some("next".into()))
     );
+}
+
+#[test]
+fn a_large_write_gives_the_nodes_time_for_a_narrow_link() {
+    let mut rig = Rig::holding();
+    let mut deadline_ms_of = |id, key, text: String| {
+        let operation = Operation::Replace { value: Value::json(format!("\"{text}\"")) };
+        let basis = Basis::Now;
+        let write =
+            LocalWrite { id: WriteId(id), place: place(key), operation, basis, level: None };
+        rig.act(|tab, out| tab.write(now(), write, out));
+        rig.deadline_ms
+    };
+    assert!((5_000..5_100).contains(&deadline_ms_of(1, "small", "x".into())));
+    assert!(deadline_ms_of(2, "large", "x".repeat(1_000_000)) > 30_000);
 }
 
 #[test]

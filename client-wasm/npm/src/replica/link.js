@@ -22,8 +22,9 @@ const WEBTRANSPORT_MS = 1500;
 const WEBSOCKET_MS = 4000;
 const DISCOVER_MS = 3000;
 const SILENT = 'the node does not respond';
-// Largest message that a node accepts.
-const PIECE_BYTES_MAX = 65_536;
+// A node reads only whole messages of a WebSocket. On a slow link, its receipt for one must come
+// before the connection takes the node for silent.
+const PIECE_BYTES_MAX = 16_384;
 
 const ignore = () => {};
 

@@ -143,7 +143,7 @@ impl AsyncWrite for Messages {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(Pin::new(&mut self.socket).poll_ready(cx)).map_err(io::Error::other)?;
-        let count = bytes.len().min(MESSAGE_BYTES_MAX);
+        let count = bytes.len().min(PIECE_BYTES);
         let message = Message::Binary(Bytes::copy_from_slice(&bytes[..count]));
         Pin::new(&mut self.socket).start_send(message).map_err(io::Error::other)?;
         Poll::Ready(Ok(count))
@@ -162,10 +162,12 @@ impl AsyncWrite for Messages {
     }
 }
 
-/// Largest message in either direction, in bytes. Guess. Smaller messages cost more headers and
-/// calls. Larger ones cost memory, because a whole message is buffered before any of it is read,
-/// also before the client is authenticated. They also make a slow reader count as stalled sooner.
+/// Largest message that is read, in bytes. Guess. Larger ones cost memory, because a whole message
+/// is buffered before any of it is read, also before the client is authenticated.
 pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// The messages into which a large frame is cut. A page sees only whole messages, and leaves after
+/// six seconds without one, so this needs 22 kbit/s. Smaller ones cost more system calls.
+const PIECE_BYTES: usize = 16 << 10;
 /// Interval of pings. Proxies close a connection after a minute of silence. QUIC connections have
 /// keep-alives instead.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
