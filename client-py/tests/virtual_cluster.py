@@ -14,8 +14,10 @@ from shoal_client._http.exchange import Exchange
 from shoal_client._http.messages import HttpRequest, HttpResponse, TransportError
 
 Json = dict[str, Any]
-#: A part of a streamed body, or the end of an exchange.
-Event = bytes | HttpResponse | TransportError
+#: A part of a streamed body, the end of an exchange, or `None` for a part of another response.
+Event = bytes | HttpResponse | TransportError | None
+#: The time between the parts of a response that trickles.
+PART_MS = 500
 
 KEYSPACES: dict[str, Json] = {
     "app": {"conflict": "lww"},
@@ -66,7 +68,10 @@ class VirtualCluster:
     def deliver(self, exchange: Exchange) -> None:
         """Hands the next event to an exchange."""
         _, event = self.replies[exchange].events.popleft()
-        if isinstance(event, bytes):
+        exchange.active_at = self.now
+        if event is None:
+            exchange.head = HttpResponse(200, {})
+        elif isinstance(event, bytes):
             exchange.chunks.append(event)
         else:
             exchange.outcome = event
@@ -90,7 +95,7 @@ class VirtualCluster:
             return self._whole_batch(node, items, parameters)
 
         if items:
-            behaviour = self._behaviour(node, items[0])
+            behaviour = self._behaviour(node, items[0], parameters)
             document = _result(behaviour, items[0], parameters)
             document = document.get("record", document)
             if url.path == "/v1/transaction" and "code" not in document:
@@ -99,7 +104,8 @@ class VirtualCluster:
             behaviour = node
             document = self._other(name, url.path)
         end = _broken() if behaviour.get("reset") else _response(node, document)
-        return Reply(deque([(self._due(behaviour), end)]))
+        *parts, last = self._times_of_parts(behaviour)
+        return Reply(deque([*((due, None) for due in parts), (last, end)]))
 
     def _refusal(self, error: TransportError) -> Reply:
         return Reply(deque([(self._due({}), error)]), is_connected=False)
@@ -111,13 +117,16 @@ class VirtualCluster:
         chunks: dict[float, bytes] = {}
         reset_at = math.inf
         for index, item in enumerate(items):
-            behaviour = self._behaviour(node, item)
+            behaviour = self._behaviour(node, item, parameters)
             due = self._due(behaviour)
             if behaviour.get("reset"):
                 reset_at = min(reset_at, due)
                 continue
             line = json.dumps({**_result(behaviour, item, parameters), "index": index})
-            chunks[due] = chunks.get(due, b"") + line.encode() + b"\n"
+            *parts, last = self._times_of_parts(behaviour)
+            for part_due in parts:
+                chunks[part_due] = chunks.get(part_due, b"") + b" "
+            chunks[last] = chunks.get(last, b"") + line.encode() + b"\n"
 
         head = HttpResponse(200, _headers(node, "application/x-ndjson"))
         reply = Reply(deque((due, chunks[due]) for due in sorted(chunks) if due < reset_at), head)
@@ -126,7 +135,7 @@ class VirtualCluster:
 
     def _whole_batch(self, node: Json, items: list[Json], parameters: Json) -> Reply:
         """Responds to the batch of one call, when all its results are ready."""
-        behaviours = [self._behaviour(node, item) for item in items]
+        behaviours = [self._behaviour(node, item, parameters) for item in items]
         results = [_result(one, item, parameters) for one, item in zip(behaviours, items)]
         body = json.dumps(results).encode()
         response = HttpResponse(200, _headers(node, "application/json"), body)
@@ -152,9 +161,21 @@ class VirtualCluster:
         urls = [f"wss://{host}:7400/shoal/ws" for host in node.get("hosts", [name])]
         return {"name": name, "alive": True, "region": node.get("region"), "websocket": urls}
 
-    def _behaviour(self, node: Json, item: Json) -> Json:
+    def _behaviour(self, node: Json, item: Json, parameters: Json) -> Json:
         key = self.keys.get(item["at"].split("/")[-1], {})
-        return {**node, **(key["first"].pop(0) if key.get("first") else key)}
+        behaviour = {**node, **(key["first"].pop(0) if key.get("first") else key)}
+        if "work_ms" not in behaviour:
+            return behaviour
+        timeout_ms = int(parameters["timeout_ms"])
+        if timeout_ms < behaviour["work_ms"]:
+            return {"delay_ms": timeout_ms, "code": "unknown"}
+        return {"delay_ms": behaviour["work_ms"]}
+
+    def _times_of_parts(self, behaviour: Json) -> list[float]:
+        due = self._due(behaviour)
+        offsets_ms = range(0, behaviour.get("trickle_ms", 0) + 1, PART_MS)
+        times = [due + offset_ms / 1000 for offset_ms in offsets_ms]
+        return [*times, math.inf] if behaviour.get("stall") else times
 
     def _due(self, behaviour: Json) -> float:
         return math.inf if behaviour.get("hang") else self.now + behaviour.get("delay_ms", 1) / 1000
@@ -240,9 +261,10 @@ class VirtualAsyncTransport:
         self.begin = cluster.begin
 
     async def wait(self, exchange: Exchange) -> None:
-        seconds = self.cluster.replies[exchange].next_at - self.cluster.now
-        await asyncio.sleep(min(seconds, 1e6))
-        self.cluster.deliver(exchange)
+        while not exchange.has_news:
+            seconds = self.cluster.replies[exchange].next_at - self.cluster.now
+            await asyncio.sleep(min(seconds, 1e6))
+            self.cluster.deliver(exchange)
 
     def close(self) -> None:
         pass

@@ -103,11 +103,13 @@ class Sender:
                 task.cancel()
 
         for attempt in joined.attempts:
+            attempt.batch = joined
+            attempt.is_large = carrier.is_large
             attempt.exchange = exchange
             attempt.on_abandon = cancel_if_useless
 
         # After its last result no call waits for the response, whose end may never come.
-        seconds = carrier.expires_at - time.monotonic()
+        seconds = carrier.deadline - time.monotonic()
         timer = asyncio.get_running_loop().call_later(seconds, cancel_if_useless)
         try:
             self.transport.begin(exchange)
@@ -120,6 +122,7 @@ class Sender:
             exchange.abandon()
 
         for attempt in joined.end(exchange.outcome):
+            attempt.batch = None
             attempt.exchange = None
             attempt.on_abandon = None
             self._start([attempt], None)

@@ -2,6 +2,8 @@
 // behaviours.
 
 const STATUSES = { not_found: 404, forbidden: 403, crowded: 409, unauthenticated: 401 };
+// The time between the parts of a response that trickles.
+const PART_MS = 500;
 export const PIN = `sha256:${'0'.repeat(64)}`;
 const KEYSPACES = {
   app: { conflict: 'lww' },
@@ -87,8 +89,7 @@ export class ScriptedCluster {
       return respond(node, problem(node.batch_code));
     }
     if (request.isBatch) return this.#stream(request);
-    if (request.attempts.length > 0)
-      return respond(node, await this.#perform(request, request.attempts[0]));
+    if (request.attempts.length > 0) return this.#single(request);
 
     await this.#delay(node);
     return respond(node, this.#describe(name, url));
@@ -128,11 +129,46 @@ export class ScriptedCluster {
     });
   }
 
-  // Resolves to the body of the response to one attempt.
-  async #perform({ node, url }, { at, get }) {
+  #behaviourOf({ node, url }, { at }) {
     const key = at.split('/').at(-1);
     const ofKey = this.keys[key]?.first?.shift() ?? this.keys[key];
     const behaviour = { ...this.nodes[node], ...ofKey };
+    if (!behaviour.work_ms) return behaviour;
+    const timeoutMs = Number(url.searchParams.get('timeout_ms'));
+    if (timeoutMs < behaviour.work_ms) return { delay_ms: timeoutMs, code: 'unknown' };
+    return { delay_ms: behaviour.work_ms };
+  }
+
+  async #single(request) {
+    const node = this.nodes[request.node];
+    const [attempt] = request.attempts;
+    const behaviour = this.#behaviourOf(request, attempt);
+    const body = await this.#perform(request, attempt, behaviour);
+    if (!behaviour.trickle_ms) return respond(node, body);
+
+    const start = (queue) => {
+      this.#write(queue, JSON.stringify(body), behaviour).then(() => queue.close());
+    };
+    return { ...respond(node, body), body: new ReadableStream({ start }) };
+  }
+
+  // Writes a result into a stream, after spaces if it trickles.
+  async #write(queue, text, { trickle_ms = 0, stall }) {
+    const encoder = new TextEncoder();
+    for (let ms = 0; ms < trickle_ms; ms += PART_MS) {
+      queue.enqueue(encoder.encode(' '));
+      await this.#clock.sleep(PART_MS);
+    }
+    if (stall) {
+      queue.enqueue(encoder.encode(' '));
+      await this.#delay({ hang: true });
+    }
+    queue.enqueue(encoder.encode(text));
+  }
+
+  // Resolves to the body of the response to one attempt.
+  async #perform({ url }, { at, get }, behaviour) {
+    const key = at.split('/').at(-1);
     await this.#delay(behaviour);
 
     if (behaviour.reset) throw new TypeError('terminated');
@@ -150,8 +186,9 @@ export class ScriptedCluster {
 
   async #stream(request) {
     const node = this.nodes[request.node];
-    const results = request.attempts.map(async (attempt) => {
-      const body = await this.#perform(request, attempt);
+    const behaviours = request.attempts.map((attempt) => this.#behaviourOf(request, attempt));
+    const results = request.attempts.map(async (attempt, index) => {
+      const body = await this.#perform(request, attempt, behaviours[index]);
       return attempt.get && !body.code ? { status: 200, record: body } : { status: 200, ...body };
     });
     if (!request.attempts[0].isStreamed) return respond(node, await Promise.all(results));
@@ -159,7 +196,7 @@ export class ScriptedCluster {
     const start = (queue) => {
       const lines = results.map(async (result, index) => {
         const line = JSON.stringify({ index, ...(await result) });
-        queue.enqueue(new TextEncoder().encode(`${line}\n`));
+        await this.#write(queue, `${line}\n`, behaviours[index]);
       });
       Promise.all(lines).then(
         () => queue.close(),

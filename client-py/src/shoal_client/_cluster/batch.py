@@ -50,6 +50,11 @@ class Batch:
     def is_awaited(self) -> bool:
         return any(attempt.outcome is None for attempt in self.attempts)
 
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a line is incomplete. A node writes whole ones, so the link is what delays it."""
+        return bool(self._partial_line)
+
     def as_attempt(self) -> Attempt:
         """Returns the attempt that carries all items."""
         first = self.attempts[0]
@@ -62,7 +67,11 @@ class Batch:
             b"[" + items + b"]",
             needs_new_connection=first.request.needs_new_connection,
         )
-        return Attempt(request, first.node, max(attempt.seconds for attempt in self.attempts))
+        seconds = max(attempt.seconds for attempt in self.attempts)
+        deadline = max(attempt.deadline for attempt in self.attempts)
+        carrier = Attempt(request, first.node, seconds, deadline)
+        carrier.is_large = any(attempt.is_large for attempt in self.attempts)
+        return carrier
 
     def receive(self, data: bytes, headers: dict[str, str]) -> None:
         """Finishes the attempts whose lines end in these bytes."""

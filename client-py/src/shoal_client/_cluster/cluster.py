@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import re
 import threading
 import time
@@ -29,6 +28,7 @@ from .node import Node
 from .request import Request
 from .retries import Retries
 from .sessions import Writer
+from .uploads import Uploads
 
 T = TypeVar("T")
 
@@ -75,6 +75,7 @@ class Cluster:
         self.writer = Writer(self)
         self.admission = Admission(self.timeout)
         self.local_turns = LocalTurns()
+        self.uploads = Uploads()
 
     def dialer(self, ca: Ca | None) -> Dialer:
         origins = [node.origin for node in self.balancer.nodes]
@@ -85,6 +86,7 @@ class Cluster:
         self.writer.restart()
         self.admission = Admission(self.timeout)
         self.local_turns = LocalTurns()
+        self.uploads = Uploads()
         # Another thread of the parent may have held it.
         self.regions.lock = threading.Lock()
 
@@ -135,7 +137,7 @@ class Cluster:
         node: Node,
         seconds: float,
         read: Callable[[Any], T],
-        deadline: float = math.inf,
+        deadline: float | None = None,
     ) -> Call[T | Failure]:
         """Sends a request once."""
         attempt = self.begin_attempt(request, node, seconds, deadline)
@@ -143,9 +145,10 @@ class Cluster:
         return self.conclude(attempt, read)
 
     def begin_attempt(
-        self, request: Request, node: Node, seconds: float, deadline: float
+        self, request: Request, node: Node, seconds: float, deadline: float | None
     ) -> Attempt:
         attempt = Attempt(request, node, seconds, deadline)
+        attempt.is_large = self.uploads.is_large(request)
         attempt.is_batched = self.joins_batches and batch.can_join(request)
         # For a batch, the round robin advances only when the batch leaves, so that further calls
         # choose the same node and can join it.
@@ -269,11 +272,12 @@ class Cluster:
 
 def _node_seconds(attempt: Attempt) -> float:
     """Returns how long the node may take."""
+    left = attempt.deadline - attempt.began
     if not attempt.request.may_wait:
-        return attempt.seconds * NODE_PART
+        # The links between the nodes can be slow, too.
+        return (max(left, attempt.seconds) if attempt.is_large else attempt.seconds) * NODE_PART
     # The node gets the whole time of the call, although this attempt may end earlier. At its
     # deadline the node responds with `conflict`, which is final, and so must not come early.
-    left = attempt.deadline - attempt.began
     return max(left * NODE_PART, left - RESPONSE_SECONDS)
 
 

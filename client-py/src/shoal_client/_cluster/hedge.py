@@ -2,7 +2,8 @@
 
 Source: Dean and Barroso, "The Tail at Scale"; docs/design/requests.md#python-and-javascript.
 Invariants: at most two attempts of a request are in flight. A write is not reported as refused
-while its other attempt is in flight, because that one may be stored.
+while its other attempt is in flight, because that one may be stored. An attempt that only waits for
+a slow link is not hedged, because a second copy would share that link.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from .._calls import Call, Wait
-from .attempt import Attempt
+from .attempt import Attempt, check_readiness
 from .failure import VERDICTS, Failure
 from .node import Node
 
@@ -27,6 +28,9 @@ DELAY_FACTOR = 3
 DELAY_SECONDS_MIN = 0.02
 #: The delay if the usual latency is unknown, or the request still waits for its connection.
 DELAY_SECONDS_FIRST = 0.1
+#: A node is silent if a check takes `DELAY_SECONDS_FIRST` longer than this many checks of another
+#: node. That one may have had a connection, which saves up to three round trips.
+SILENCE_FACTOR = 4
 #: The budget: a tenth of the requests, and a reserve for a client whose calls are all stuck.
 TOKENS_PER_REQUEST = 0.1
 TOKENS_PER_SECOND = 10
@@ -65,7 +69,8 @@ class Race(Generic[T]):
         self._read = read
         self._running = [first]
         self._failures: list[Failure] = []
-        #: When to consider a hedge. Most requests end before, and so never compute their delay.
+        #: When to consider a hedge, or its end. Most requests end before, and so never compute
+        #: their delay.
         self._hedge_at = first.began + DELAY_SECONDS_MIN
 
     def run(self) -> Call[tuple[Node, T] | Failure]:
@@ -77,16 +82,21 @@ class Race(Generic[T]):
                 now = time.monotonic()
                 if result := self._collect(now):
                     return result
-                if len(self._running) == 1 and now >= self._hedge_at:
-                    self._consider_hedge(now)
+                for attempt in self._running:
+                    yield from attempt.keep_checking()
+                if now < self._hedge_at:
+                    continue
+                self._hedge_at = now + DELAY_SECONDS_MIN
+                if len(self._running) == 1:
+                    yield from self._consider_hedge(now)
+                else:
+                    self._keep_receiver(now)
         finally:
             for attempt in self._running:
                 attempt.abandon()
 
     def _next_timer(self) -> float:
-        if len(self._running) == 1:
-            return min(self._running[0].expires_at, self._hedge_at)
-        return min(attempt.expires_at for attempt in self._running)
+        return min(self._hedge_at, *[attempt.wakes_at for attempt in self._running])
 
     def _collect(self, now: float) -> tuple[Node, T] | Failure | None:
         """Handles the attempts that have ended. Returns the result of the race, if it is over."""
@@ -116,8 +126,18 @@ class Race(Generic[T]):
             if loser.began < winner.began:
                 loser.node.breaker.note_lost_hedge(loser.began, now)
 
-    def _consider_hedge(self, now: float) -> None:
-        """Begins a hedge if the running attempt is late, or else sets the time to look again."""
+    def _keep_receiver(self, now: float) -> None:
+        """Ends one attempt of a read once the other one is getting a long response."""
+        receiver = next((attempt for attempt in self._running if attempt.is_receiving), None)
+        if receiver is None or receiver.request.is_write:
+            return
+        self._note_losers(receiver, now)
+        self._running.remove(receiver)
+        self._running.pop().abandon()
+        self._running.append(receiver)
+
+    def _consider_hedge(self, now: float) -> Call[None]:
+        """Begins a hedge if the running attempt is late. May put off the time to look again."""
         [late] = self._running
         node = self._cluster.balancer.choose_for_hedge(late.node, self._retries.failed)
         seconds = min(late.seconds, self._retries.deadline - now)
@@ -130,11 +150,13 @@ class Race(Generic[T]):
             self._hedge_at = late.waiting_since + delay
             return
 
+        if late.is_receiving or (late.is_large and not (yield from _is_silent(late, node))):
+            return
+
         # A hedge from a node whose breaker is open needs no budget. It moves load and adds none.
         is_free = late.node.breaker.is_open and not node.breaker.is_open
         if not is_free and not self._cluster.hedge_budget.take(now):
             # The hedges of other calls may open the breaker at any moment.
-            self._hedge_at = now + DELAY_SECONDS_MIN
             return
 
         # An attempt that has failed meanwhile may have changed how the request must be sent.
@@ -148,3 +170,19 @@ def _delay(late: Attempt, second: Node) -> float:
         return DELAY_SECONDS_FIRST
     least = DELAY_SECONDS_MIN if late.is_sent else DELAY_SECONDS_FIRST
     return max(DELAY_FACTOR * usual, least)
+
+
+def _is_silent(late: Attempt, second: Node) -> Call[bool]:
+    """Returns whether the node of a large request is known to respond much later than another one.
+    A full link delays the checks of both.
+    """
+    own = late.node.readiness
+    silent_seconds = time.monotonic() - own.asked_at - DELAY_SECONDS_FIRST
+    if own.is_confirmed or silent_seconds <= 0:
+        return False
+
+    yield from check_readiness(second, own.asked_at, late.seconds)
+    other = second.readiness
+    if not other.is_confirmed:
+        return False
+    return silent_seconds > SILENCE_FACTOR * (other.ready_at - other.asked_at)

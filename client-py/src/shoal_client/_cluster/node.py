@@ -8,6 +8,7 @@ import random
 from .._errors import ShoalError
 from .._http.messages import Origin
 from .circuit_breaker import CircuitBreaker
+from .readiness import Readiness
 
 #: The weight of a new sample in a smoothed latency. Two slow samples outlast a hedge's delay.
 LATENCY_WEIGHT = 0.25
@@ -30,6 +31,7 @@ class Node:
         #: The member's name, once the node has told it.
         self.name: str | None = None
         self.breaker = CircuitBreaker()
+        self.readiness = Readiness()
         #: Smoothed seconds, by `Request.latency_class`.
         self.usual_latency: dict[str, float] = {}
         #: The node with the least value is next. Clients begin in different orders.

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: One attempt may take this part of a call's time, so that a silent node leaves time for others.
+#: An attempt may be silent for this part of a call's time, so that time is left for other nodes.
 ATTEMPT_PART = 0.3
 #: An attempt of a transaction may take at least this long, because it may have to wait for a
 #: coordinator that has died.
@@ -114,8 +114,10 @@ class Retries(Generic[T]):
         if release is None:
             return None
         try:
+            self.cluster.uploads.add(self, self.request)
             return (yield from self._attempt())
         finally:
+            self.cluster.uploads.remove(self)
             release()
 
     def _attempt(self) -> Call[tuple[Node, T] | Failure | None]:

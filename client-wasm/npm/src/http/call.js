@@ -59,18 +59,25 @@ export class Call {
   }
 
   // Returns the result of `work()`. Fails with the reason of the call's signal, or after `ms` with
-  // `timeout`.
+  // `timeout`. `ms` can be a function, which is asked again each time that its result has passed.
   async race(what, work, ms = this.leftMs) {
     const timeout = () => new ShoalError('timeout', `timed out waiting for ${what}`);
     this.signal?.throwIfAborted();
-    if (ms <= 0) throw timeout();
+    const isOpenEnded = typeof ms === 'function';
+    const nextMs = () => (isOpenEnded ? Math.min(ms(), this.leftMs) : 0);
+    const firstMs = isOpenEnded ? nextMs() : ms;
+    if (firstMs <= 0) throw timeout();
 
     let timer;
     let forget;
     try {
       return await new Promise((resolve, reject) => {
-        timer = setTimeout(() => reject(timeout()), ms);
-        if (this.isBackground) timer.unref?.();
+        const waitFor = (waitMs) => {
+          if (waitMs <= 0) return reject(timeout());
+          timer = setTimeout(() => waitFor(nextMs()), waitMs);
+          if (this.isBackground) timer.unref?.();
+        };
+        waitFor(firstMs);
         forget = this.signal && onAbort(this.signal, () => reject(this.signal.reason));
         Promise.resolve(work()).then(resolve, reject);
       });

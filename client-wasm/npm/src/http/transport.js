@@ -18,7 +18,7 @@
 // - `keepalive`, if it may outlive its page;
 // - a `pool` of `poolSize` attempts in flight, if it does not count towards the usual ones.
 // *Routes* have `locate(request, call)`, which resolves to `{ count, choose(failed) }`, and learn
-// from `failed` and `served`. Servers override `attempt` and `deliver` (server/transport.js).
+// from `failed` and `served`. Servers override some methods (server/transport.js).
 // Source: docs/design/requests.md#retries.
 // Invariants: a write that may be stored is never reported as refused, because the application
 // would then make it again. If it would count again, it is not repeated either. `#repeat` is the
@@ -28,6 +28,7 @@ import { ShoalError } from '../errors.js';
 import { parseWithDigits } from '../values/digits.js';
 import { randomHex, stringify } from '../values/json.js';
 import { Call, Turns, UnknownOutcome, checkTimeout, sleep } from './call.js';
+import { Progress, Readiness, SMALL_LENGTH_MAX, observed } from './progress.js';
 
 // The refusals that say that a key is not as it was read.
 export const CHANGED = ['changed', 'exists', 'absent'];
@@ -48,7 +49,7 @@ export const VERDICTS = [
   'refused',
   'conflict',
 ];
-// One attempt may take this part of a call's time, so that a silent node leaves time for others.
+// An attempt may be silent for this part of a call's time, so that time is left for other nodes.
 const ATTEMPT_PART = 0.3;
 // The node gets this part of an attempt's time, so that its response still arrives.
 const NODE_PART = 0.9;
@@ -107,6 +108,7 @@ export class Transport {
   #options;
   #slots = [];
   #stamp = 0;
+  #readiness = new Map();
 
   // `check` throws if no call may begin now, and `closed` is a signal. `token`, `timeoutMs`,
   // `level` and `fetch` are those of `Client`. With `failsFast`, a request ends when each node has
@@ -256,12 +258,32 @@ export class Transport {
     const work = async (signal) => {
       try {
         const response = await this.fetch(url, { ...options, signal });
-        return { response, text: await response.text() };
+        return { response, text: await observed(response, options.progress).text() };
       } catch (cause) {
         throw unreachable(url, cause);
       }
     };
     return call.wait(url.host, work, ms);
+  }
+
+  // Whether a request can take long on a slow link.
+  isLarge({ body }) {
+    return body?.length > SMALL_LENGTH_MAX;
+  }
+
+  readinessOf(node) {
+    const ask = async (ms) => {
+      const call = new Call(ms, this.closed);
+      call.isBackground = true;
+      const checked = this.exchange(new URL(`${node}/readyz`), { isBackground: true }, call);
+      // A proxy may not pass this path on. Its refusal is then the best sign that there is.
+      return checked.then(
+        ({ response }) => response.status < 500,
+        () => false,
+      );
+    };
+    if (!this.#readiness.has(node)) this.#readiness.set(node, new Readiness(ask));
+    return this.#readiness.get(node);
   }
 
   // Makes the next attempt of a request. `state` has its `route`, and the nodes that it avoids.
@@ -280,17 +302,20 @@ export class Transport {
     );
   }
 
-  // Sends a `request` with these `headers` to a `node`, and waits `ms` for its result. Sets
-  // `isSent` as soon as the node may get it.
+  // Sends a `request` with these `headers` to a `node`, and waits for its result until a silence of
+  // `ms`. Sets `isSent` as soon as the node may get it, and its `progress`.
   async deliver(delivery, call) {
-    const { request, node, headers, ms } = delivery;
+    const { request, node, headers, ms, isLarge } = delivery;
     const { method, body, keepalive } = request;
-    const url = this.urlFor(node, request, request.mayWait ? call.leftMs : ms);
+    // The links between the nodes can be slow, too.
+    const url = this.urlFor(node, request, request.mayWait || isLarge ? call.leftMs : ms);
 
     call.signal?.throwIfAborted();
+    const progress = new Progress(isLarge ? this.readinessOf(node) : undefined);
+    delivery.progress = progress;
     delivery.isSent = ms > 0;
-    const options = { method, headers, body, keepalive };
-    const { response, text } = await this.exchange(url, options, call, ms);
+    const options = { method, headers, body, keepalive, progress };
+    const { response, text } = await this.exchange(url, options, call, () => progress.waitMs(ms));
     return readResponse(url, response, text, this.readerOf(delivery));
   }
 
@@ -385,7 +410,9 @@ export class Transport {
       ms = call.leftMs;
     }
 
-    const delivery = { request, node, headers, ms, isSent: false };
+    // A lease cannot wait for a slow link.
+    const isLarge = !request.isUrgent && this.isLarge(request);
+    const delivery = { request, node, headers, ms, isLarge, isSent: false };
     try {
       return await this.deliver(delivery, call);
     } catch (error) {

@@ -5,6 +5,10 @@ export class Lines {
   #decoder = new TextDecoder();
   #unfinished = '';
 
+  get isInLine() {
+    return this.#unfinished !== '';
+  }
+
   // Returns the lines that end in this chunk.
   push(bytes) {
     const lines = this.#decoder.decode(bytes, { stream: true }).split('\n');

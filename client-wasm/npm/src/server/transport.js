@@ -12,16 +12,25 @@ import { Transport, VERDICTS } from '../http/transport.js';
 import { ServerRoutes } from './routes.js';
 import { checkBody } from './sizes.js';
 import { ALONE, Batching, mayShare } from './transport/batch.js';
+import { CancellableCall } from './transport/cancellable.js';
 import { parseNodes } from './transport/cluster-url.js';
 import { Hedging, OVERTAKEN } from './transport/hedge.js';
 import { kindOf } from './transport/latency.js';
 import { nodeFetch } from './transport/node-fetch.js';
 import { isNode, plainFetch } from './transport/runtime.js';
 
+// Many medium bodies fill a slow link as a large one does. This length of all that are in flight
+// takes three seconds at 350 kbit/s. A lower limit would delay the hedges of more services.
+const BACKLOG_LENGTH = 128 * 1024;
+// All calls in flight together cannot make a backlog with bodies up to this length.
+const TINY_LENGTH_MAX = 1024;
+
 export class ServerTransport extends Transport {
   // Waiting requests for turns (http/contention.js). Each takes a connection.
   turnRequestsMax = 64;
-  #hedging = new Hedging(this.routes.health);
+  // Of the bodies in flight that are not tiny.
+  #uploadsLength = 0;
+  #hedging = new Hedging(this.routes.health, (node) => this.readinessOf(node));
   #batching = new Batching(this, () => this.routes.endTurn());
 
   constructor(nodes, { region, failover, fetch: ownFetch, ...options }) {
@@ -47,14 +56,26 @@ export class ServerTransport extends Transport {
     const sent = state.hasTimedOut ? alone(request) : request;
     const node = route.chooseProbe(avoided, { mayHedge }) ?? route.choose(avoided, sent);
 
-    const outcome = mayHedge
-      ? await this.#hedge(sent, node, state, call)
-      : await this.attemptAt(sent, node, state, call);
-    state.hasTimedOut ||= outcome.error?.code === 'timeout';
-    return outcome;
+    const length = uploadLengthOf(request);
+    this.#uploadsLength += length;
+    try {
+      const outcome = mayHedge
+        ? await this.#hedge(sent, node, state, call)
+        : await this.attemptAt(sent, node, state, call);
+      state.hasTimedOut ||= outcome.error?.code === 'timeout';
+      return outcome;
+    } finally {
+      this.#uploadsLength -= length;
+    }
+  }
+
+  isLarge(request) {
+    const isInBacklog = uploadLengthOf(request) > 0 && this.#uploadsLength > BACKLOG_LENGTH;
+    return isInBacklog || super.isLarge(request);
   }
 
   async deliver(delivery, call) {
+    if (call instanceof CancellableCall) call.delivery = delivery;
     if (delivery.request.isUnmeasured) return super.deliver(delivery, call);
 
     const { health } = this.routes;
@@ -81,6 +102,7 @@ export class ServerTransport extends Transport {
     const plan = {
       node,
       kind: kindOf(request),
+      isWrite,
       attemptAt: (target, part) => this.attemptAt(request, target, state, part),
       secondNode: () => state.route.chooseSecond(node),
       // The other attempt of a write may be stored, unless the refusal holds for both.
@@ -113,4 +135,5 @@ function isFinal(error) {
   return !error.retryable && error.code !== 'untrusted';
 }
 
+const uploadLengthOf = ({ body }) => (body?.length > TINY_LENGTH_MAX ? body.length : 0);
 const alone = (request) => ({ ...request, item: undefined });

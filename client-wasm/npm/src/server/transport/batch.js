@@ -7,12 +7,12 @@
 // Source: docs/reference/http.md; docs/design/requests.md#python-and-javascript.
 
 import { ShoalError } from '../../errors.js';
+import { Progress, SMALL_LENGTH_MAX } from '../../http/progress.js';
 import { errorOf, foreign, readResponse, unreachable } from '../../http/transport.js';
 import { parseWithDigits } from '../../values/digits.js';
 import { exactValues } from '../../values/terms.js';
 import { Lines } from '../lines.js';
 import { CancellableCall } from './cancellable.js';
-import { SMALL_LENGTH_MAX } from './latency.js';
 import { atEndOfTurn } from './runtime.js';
 
 // A node runs this many items of a batch at once.
@@ -45,7 +45,8 @@ export class Batching {
   async send(delivery, call) {
     const batch = this.#batchFor(delivery);
     try {
-      return await call.race(delivery.node, () => batch.add(delivery), delivery.ms);
+      const waitMs = () => delivery.progress?.waitMs(delivery.ms) ?? delivery.ms;
+      return await call.race(delivery.node, () => batch.add(delivery, call), waitMs);
     } finally {
       batch.remove(delivery);
     }
@@ -75,6 +76,8 @@ class Batch {
   // By delivery: the `resolve` and `reject` of each that has no result yet.
   #waiting = new Map();
   #charsCount = 0;
+  // The latest deadline of its calls.
+  #deadline = 0;
   #call;
 
   constructor(transport) {
@@ -85,7 +88,8 @@ class Batch {
     return this.#waiting.size < ITEMS_MAX && this.#charsCount + charsOf(request) <= BATCH_CHARS_MAX;
   }
 
-  add(delivery) {
+  add(delivery, call) {
+    this.#deadline = Math.max(this.#deadline, call.deadline);
     this.#charsCount += charsOf(delivery.request);
     return new Promise((resolve, reject) => this.#waiting.set(delivery, { resolve, reject }));
   }
@@ -100,12 +104,18 @@ class Batch {
     const deliveries = [...this.#waiting.keys()];
     if (deliveries.length <= 1) return this.#sendSeparately();
 
+    const [{ node }] = deliveries;
+    const isLarge = deliveries.some(({ isLarge }) => isLarge);
+    const progress = new Progress(isLarge ? this.#transport.readinessOf(node) : undefined);
+    for (const delivery of deliveries) delivery.progress = progress;
+
     // The node gets the longest time of all calls. The others stop waiting by themselves.
     const ms = Math.max(...deliveries.map((delivery) => delivery.ms));
-    const url = this.#transport.urlFor(deliveries[0].node, requestOf(deliveries), ms);
-    this.#call = new CancellableCall(ms);
+    this.#call = new CancellableCall(this.#deadline - performance.now());
+    const url = this.#transport.urlFor(node, requestOf(deliveries), isLarge ? this.#call.ms : ms);
+    const exchange = (signal) => this.#exchange(url, deliveries, signal);
     try {
-      await this.#call.wait(url.host, (signal) => this.#exchange(url, deliveries, signal));
+      await this.#call.wait(url.host, exchange, () => progress.waitMs(ms));
     } catch (cause) {
       const error = unreachable(url, cause);
       for (const { reject } of this.#waiting.values()) reject(error);
@@ -114,6 +124,7 @@ class Batch {
 
   async #exchange(url, deliveries, signal) {
     const { authorization } = deliveries[0].headers;
+    const { progress } = deliveries[0];
     const headers = { accept: LINES, 'content-type': 'application/json' };
     if (authorization) headers.authorization = authorization;
     const body = `[${deliveries.map(({ request }) => textOf(request)).join(',')}]`;
@@ -130,6 +141,9 @@ class Batch {
         const result = parseWithDigits(line);
         this.#complete(deliveries[result.index], result, url, response);
       }
+      progress.noteReceived();
+      // A node writes whole lines, so only the rest of an incomplete one waits for the link.
+      progress.isReceiving = lines.isInLine;
     }
     if (this.#waiting.size > 0) throw new Error('the response has ended before its last result');
   }

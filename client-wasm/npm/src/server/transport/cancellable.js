@@ -5,6 +5,8 @@ import { Call } from '../../http/call.js';
 
 // Its waits must follow each other.
 export class CancellableCall extends Call {
+  // The latest one of its attempt (see http/transport.js).
+  delivery;
   #reason;
   #endWait;
 

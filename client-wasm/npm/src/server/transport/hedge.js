@@ -1,10 +1,11 @@
 // Hedging: an attempt that takes a few usual latencies is also sent to a second node.
 //
-// Shape: a *plan* has the `node` of the first attempt, the `kind` of the request, and
+// Shape: a *plan* has the `node` of the first attempt, the `kind` of the request, `isWrite`, and
 // - `attemptAt(node, call)`, which resolves to an *outcome*: the `node`, and a `result` or `error`;
 // - `secondNode()`, which returns the node for a hedge, or nothing;
 // - `isDecisive(error)`: whether an error makes the other attempt needless.
-// Invariant: the attempt that loses is cancelled, so it keeps no process alive.
+// Invariants: the attempt that loses is cancelled, so it keeps no process alive. An attempt that
+// only waits for a slow link is not hedged, because a second copy would share that link.
 // Source: Dean and Barroso, "The Tail at Scale" (2013);
 // docs/design/requests.md#python-and-javascript.
 
@@ -19,6 +20,9 @@ const DELAY_MS_MIN = 20;
 // The delay if the usual latency is unknown, and the least one of a probe. Both need a new
 // connection, which a hedge would end.
 const DELAY_FIRST_MS = 100;
+// A node is silent if a check takes `DELAY_FIRST_MS` longer than this many checks of another node.
+// That one may have had a connection, which saves up to three round trips.
+const SILENCE_FACTOR = 4;
 
 // Why an attempt is cancelled: the first one by its hedge, or the hedge by the first one.
 export const OVERTAKEN = new Error('a hedge was faster');
@@ -26,11 +30,13 @@ const NEEDLESS = new Error('the other attempt has ended the call');
 
 export class Hedging {
   #health;
+  #readinessOf;
   #budget = new HedgeBudget();
   #latencies = new Latencies();
 
-  constructor(health) {
+  constructor(health, readinessOf) {
     this.#health = health;
+    this.#readinessOf = readinessOf;
   }
 
   // Resolves to the outcomes in the order of their arrival. Only the last one can be a result.
@@ -62,12 +68,31 @@ export class Hedging {
     // wait for its timeout.
     const isFree = this.#health.breakerOf(plan.node).isOpen;
     const second = plan.secondNode();
-    if (second && (isFree || this.#budget.withdraw())) {
+    const mayHelp = second && this.#mayHelp(attempts.deliveryAt(plan.node), second);
+    if (mayHelp && (isFree || this.#budget.withdraw())) {
       attempts.start(second);
+      if (!plan.isWrite) attempts.keepReceiver();
     } else {
       // The call is late already, and the hedges of others may open the breaker at any moment.
       this.#hedgeAfter(DELAY_MS_MIN, attempts, plan);
     }
+  }
+
+  // Returns false if a delivery may only be waiting for a slow link.
+  #mayHelp(delivery, second) {
+    const { isReceiving, readiness: own } = delivery?.progress ?? {};
+    if (isReceiving) return false;
+    if (!own) return true;
+
+    // The node of a large request must respond much later than the other one. A full link delays
+    // the checks of both.
+    delivery.progress.keepChecking(delivery.ms);
+    const silentMs = performance.now() - own.askedAt - DELAY_FIRST_MS;
+    if (own.readyAt >= own.askedAt || silentMs <= 0) return false;
+    const other = this.#readinessOf(second);
+    other.check(own.askedAt, delivery.ms);
+    const otherMs = other.readyAt - other.askedAt;
+    return otherMs >= 0 && silentMs > SILENCE_FACTOR * otherMs;
   }
 }
 
@@ -97,9 +122,27 @@ class Attempts {
     this.#plan.attemptAt(node, call).then((outcome) => this.#end(outcome, beganAt));
   }
 
+  deliveryAt(node) {
+    return this.#running.get(node).delivery;
+  }
+
+  // Cancels one attempt once the other one is getting a long response.
+  keepReceiver() {
+    if (this.#running.size < 2) return;
+    const nodes = [...this.#running.keys()];
+    const receiver = nodes.find((node) => this.deliveryAt(node)?.progress?.isReceiving);
+    if (receiver) this.#cancel(nodes.find((node) => node !== receiver));
+    else this.timer = setTimeout(() => this.keepReceiver(), DELAY_MS_MIN);
+  }
+
+  #cancel(node) {
+    this.#running.get(node).cancel(node === this.#plan.node ? OVERTAKEN : NEEDLESS);
+    this.#running.delete(node);
+  }
+
   #end(outcome, beganAt) {
-    if (this.areOver) return;
-    this.#running.delete(outcome.node);
+    const wasCancelled = !this.#running.delete(outcome.node);
+    if (wasCancelled) return;
     this.#ended.push(outcome);
 
     const hasResult = outcome.error === undefined;
@@ -109,8 +152,7 @@ class Attempts {
 
     this.areOver = true;
     clearTimeout(this.timer);
-    for (const [node, call] of this.#running)
-      call.cancel(node === this.#plan.node ? OVERTAKEN : NEEDLESS);
+    for (const node of this.#running.keys()) this.#cancel(node);
     this.#resolve(this.#ended);
   }
 }

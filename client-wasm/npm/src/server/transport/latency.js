@@ -2,9 +2,9 @@
 //
 // Units: milliseconds. Source: the smoothed round-trip time of TCP, RFC 6298.
 
+import { SMALL_LENGTH_MAX } from '../../http/progress.js';
+
 const SAMPLE_WEIGHT = 1 / 4;
-// A longer body takes noticeably longer to send. In characters, or in bytes.
-export const SMALL_LENGTH_MAX = 16 * 1024;
 
 export class Latencies {
   #smoothed = new Map();

@@ -49,7 +49,7 @@ export function nodeFetch(pin) {
     // The agent refs the connection again when it gives it to another request.
     if (options.isBackground) request.on('socket', (socket) => socket.unref());
     try {
-      return new NodeResponse(await send(request, options));
+      return new NodeResponse(await send(request, options), options.progress);
     } catch (cause) {
       if (pin && request.socket?.authorizationError) throw untrusted(url.host, cause.message);
       throw cause;
@@ -96,9 +96,11 @@ function send(request, { body, signal }) {
 
 class NodeResponse {
   #message;
+  #progress;
 
-  constructor(message) {
+  constructor(message, progress) {
     this.#message = message;
+    this.#progress = progress;
     this.status = message.statusCode;
     this.ok = this.status >= 200 && this.status < 300;
     this.headers = {
@@ -112,13 +114,17 @@ class NodeResponse {
       let text = '';
       this.#message.setEncoding('utf8');
       this.#message.on('data', (chunk) => (text += chunk));
+      this.#message.on('data', () => this.#progress?.noteReceived());
       this.#message.on('end', () => resolve(text));
       this.#message.on('error', reject);
     });
   }
 
   get body() {
-    const chunks = this.#message[Symbol.asyncIterator]();
-    return { getReader: () => ({ read: () => chunks.next() }) };
+    const getReader = () => {
+      const chunks = this.#message[Symbol.asyncIterator]();
+      return { read: () => chunks.next() };
+    };
+    return { getReader };
   }
 }
