@@ -160,7 +160,8 @@ class Balancing(unittest.TestCase):
         if task and "cancel_ms" in callers:
             asyncio.get_running_loop().call_later(callers["cancel_ms"] / 1000, task.cancel)
 
-        method = getattr(self.client, callers["call"])
+        target = self.client.files(callers["files"]) if "files" in callers else self.client
+        method = getattr(target, callers["call"])
         try:
             result = method(*argument(callers["args"], number), **callers.get("options", {}))
             if callers["call"] == "lock":
@@ -169,6 +170,7 @@ class Balancing(unittest.TestCase):
             elif inspect.isawaitable(result):
                 result = await result
         except ShoalError as error:
+            self.assertIn(callers.get("message", ""), str(error))
             return error.code
         except asyncio.CancelledError:
             return "cancelled"

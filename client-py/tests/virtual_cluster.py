@@ -196,6 +196,8 @@ def _items_of(request: HttpRequest, path: str) -> list[Json]:
 def _result(behaviour: Json, item: Json, parameters: Json) -> Json:
     if code := behaviour.get("code"):
         return _problem(code)
+    if item["at"].endswith("/"):
+        return {"rows": [], "complete": True}
     if item.get("get"):
         record = {"key": "k", "type": "register", "values": [{"json": 1}], "context": "seen"}
         return {"record": record}

@@ -88,6 +88,9 @@ class FileMethods:
         _check_size(_known_size(data))
         source = io.BytesIO(data) if isinstance(data, (bytes, bytearray, memoryview)) else data
         keys, stem, size = self._keys, _checked_prefix(prefix) + secrets.token_hex(16), 0
+        # In a thread, the source can be a slow upload, which must not keep out the other calls.
+        if self._awaits or source is not data:
+            yield from keys.cluster.file_places.take()
         upload = f"{(yield from keys.now_ms()):012x}{secrets.token_hex(4)}"
         hashes: list[str] = []
         try:
@@ -131,6 +134,7 @@ class FileMethods:
         With `start` or `end` it returns `content[start:end]`, and reads only the chunks that have
         those bytes. A negative offset, or a `start` after the `end`, raises `bad_request`.
         """
+        yield from self._keys.cluster.file_places.take()
         chunks = Items(self._keys.chunks(id, start, end), bytes)
         content = io.BytesIO()
         while chunks.has_more:
@@ -166,6 +170,7 @@ class FileMethods:
 
         Raises `wrong_type`, and deletes nothing, if the id does not fit the stored file.
         """
+        yield from self._keys.cluster.file_places.take()
         # A mistyped id can have the stem of another file.
         yield from self._keys.manifest(id)
         yield from self._keys.delete(_stem(id))
@@ -308,8 +313,14 @@ class FileKeys:
 
     def manifest(self, id: str) -> Call[Json | None]:
         """Returns the checked manifest of a file, if it has one."""
-        value: Json | None = yield from self.read(_stem(id))
-        if value is not None and not (_is_manifest(value) and _info(_stem(id), value).id == id):
+        stem = _stem(id)
+        # Each call on a stored file begins with this read.
+        ticket = yield from self.cluster.admission.admit((self.path,), ())
+        try:
+            value: Json | None = yield from self.read(stem)
+        finally:
+            ticket.release()
+        if value is not None and not (_is_manifest(value) and _info(stem, value).id == id):
             raise ShoalError(
                 "wrong_type",
                 f"the id {id} is wrong, or other content has taken the place of its file",
@@ -352,6 +363,7 @@ class FileKeys:
     def chunk_keys(self, prefix: str) -> Call[list[str]]:
         """Lists the chunks with a prefix."""
         pages = self._listing({"prefix": prefix})
+        pages.is_admitted = True
         keys: list[str] = []
         while pages.has_more:
             keys += [key[0] for key in (yield from pages.next()).rows if key]
@@ -376,6 +388,7 @@ class FileKeys:
             # Skip the other chunks of this upload: `~` sorts after all hex digits.
             if pages.has_more and keys and (last := keys[-1]) and last["upload"]:
                 pages = self._listing({**options, "from": f"{last['stem']}~{last['upload']}~~"})
+                pages.is_admitted = True
         if run:
             yield from visit(run)
 
@@ -405,7 +418,9 @@ class FileKeys:
         request = Request(
             verb, f"data/{self._address(key)}", parameters, may_hedge=verb == "GET", **content
         )
-        return self.cluster.request(request, self.cluster.deadline(), dict)
+        response: Json = yield from self.cluster.request(request, self.cluster.deadline(), dict)
+        self.cluster.file_places.note_served()
+        return response
 
 
 def _check_size(size: int) -> None:

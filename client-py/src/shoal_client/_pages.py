@@ -61,13 +61,19 @@ class Pages(Generic[T]):
             cursor or None,
         )
         self.has_more = True
+        #: Whether its call has begun its work, and so waits for no other calls.
+        self.is_admitted = False
 
     def next(self, rows_max: int = PAGE_ROWS) -> Call[Page[T]]:
         """Returns the next response."""
         request = self.request(
             {"limit": min(self.rows_left or rows_max, rows_max), "cursor": self.cursor}
         )
-        page = yield from self.cluster.request(request, self.cluster.deadline(), self._read)
+        if self.is_admitted:
+            page = yield from self.cluster.request(request, self.cluster.deadline(), self._read)
+        else:
+            page = yield from self.cluster.request_when_admitted(request, self._read)
+            self.is_admitted = True
         if self.rows_left is not None:
             self.rows_left -= len(page.rows)
         self.cursor, self.has_more = page.cursor, page.cursor is not None and self.rows_left != 0

@@ -332,13 +332,15 @@ class Queries:
             count=True,
             **{name: value for name, value in options.items() if value is not None},
         )
-        paging: Json = {}
         total = Aggregates(0, {}, {}, {})
-        while paging.get("cursor", True):
-            total, paging["cursor"] = yield from self._cluster.request(
-                request(paging),
-                self._cluster.deadline(),
-                lambda page: (with_page(total, page), page.get("cursor")),
+
+        def read(page: Json) -> tuple[Aggregates, str | None]:
+            return with_page(total, page), page.get("cursor")
+
+        total, cursor = yield from self._cluster.request_when_admitted(request({}), read)
+        while cursor:
+            total, cursor = yield from self._cluster.request(
+                request({"cursor": cursor}), self._cluster.deadline(), read
             )
         return total
 

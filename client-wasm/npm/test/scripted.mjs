@@ -174,6 +174,7 @@ export class ScriptedCluster {
     if (behaviour.reset) throw new TypeError('terminated');
     if (behaviour.code === 'not_found') return { ...problem('not_found'), context: 'seen' };
     if (behaviour.code) return problem(behaviour.code);
+    if (at.endsWith('/')) return { rows: [], complete: true };
     if (get) return { key, type: 'register', values: [{ json: 1 }], context: 'seen' };
     if (url.pathname === '/v1/transaction') return { results: [{ version: 1, value: 1 }] };
     if (at.startsWith('core/')) return { version: 1, value: 1, fence: 1 };

@@ -35,10 +35,12 @@ async function callOnce({ clock, client }, caller, args) {
     options.signal = stop.signal;
   }
 
-  const pending = perform({ call: caller.call, args, options }, { client });
-  const [{ status }] = await Promise.allSettled([pending]);
+  const target = caller.files ? client.files(caller.files) : client;
+  const pending = perform({ call: caller.call, args, options }, { client: target });
+  const [{ status, reason }] = await Promise.allSettled([pending]);
   if (caller.error && !(caller.successes && status === 'fulfilled')) {
     await assert.rejects(pending, ERRORS[caller.error] ?? { code: caller.error });
+    assert.ok(reason.message.includes(caller.message ?? ''), reason.message);
     return false;
   }
   const result = await pending;

@@ -12,6 +12,7 @@ from .._admission import Admission
 from .._calls import Call, hold
 from .._data import Json, Keyspace, decode_json
 from .._errors import ShoalError
+from .._file_places import FilePlaces
 from .._http.dialer import Ca, Dialer
 from .._http.messages import HttpRequest, HttpResponse, TransportError
 from .._http.pin import PinnedCa, parse_cluster_url
@@ -76,6 +77,7 @@ class Cluster:
         self.admission = Admission(self.timeout)
         self.local_turns = LocalTurns()
         self.uploads = Uploads()
+        self.file_places = FilePlaces(self.timeout)
 
     def dialer(self, ca: Ca | None) -> Dialer:
         origins = [node.origin for node in self.balancer.nodes]
@@ -99,6 +101,16 @@ class Cluster:
         `not_found`; if it fails, the response is not Shoal's.
         """
         return Retries(self, request, deadline, read).run()
+
+    def request_when_admitted(self, request: Request, read: Callable[[Any], T]) -> Call[T]:
+        """Sends the first request of a call that reads. Its further requests are not admitted, so
+        a call that has begun goes before those that wait.
+        """
+        ticket = yield from self.admission.admit((request.address,), ())
+        try:
+            return (yield from self.request(request, ticket.deadline, read))
+        finally:
+            ticket.release()
 
     def prepare_for(self, request: Request, deadline: float) -> Call[None]:
         """Learns what the choice of a node needs, and starts the background work that is due."""

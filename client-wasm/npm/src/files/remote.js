@@ -6,9 +6,11 @@
 // before them, so a reader that finds it finds a whole file. Each step can be repeated.
 
 import { ShoalError } from '../errors.js';
+import { admissionOf } from '../http/admission.js';
 import { Call, only } from '../http/call.js';
 import { encodeAddress } from '../http/transaction.js';
 import * as format from './format.js';
+import { inPlace, noteServed } from './places.js';
 
 // A node reads the values also for a listing of keys, so a long page would read the chunks that a
 // walk wants to skip.
@@ -17,16 +19,24 @@ const PAGE_KEYS = 256;
 const DELETES_AT_ONCE = 4;
 
 export class Files {
+  #transport;
   #keys;
   #checkStream;
 
   constructor(transport, path, own, checkStream) {
     this.#checkStream = checkStream;
+    this.#transport = transport;
     const parts = format.splitPath(path);
     this.#keys = (options, names) => new FileKeys(transport, parts, only(options, names), own);
   }
 
   async put(data, options = {}) {
+    // A stream can be a slow upload, which must not keep out the other calls.
+    if (data?.[Symbol.asyncIterator]) return this.#put(data, options);
+    return inPlace(this.#transport, options, () => this.#put(data, options));
+  }
+
+  async #put(data, options) {
     const keys = this.#keys(options, 'name type prefix');
     const file = { ...format.describe(data, options), size: 0 };
     this.#checkStream(data);
@@ -55,7 +65,8 @@ export class Files {
 
   async get(id, options) {
     const keys = this.#keys(options, 'start end');
-    return (await keys.download(id, checkRange(options))).blob;
+    const range = checkRange(options);
+    return (await inPlace(this.#transport, options, () => keys.download(id, range))).blob;
   }
 
   async *stream(id, options) {
@@ -78,7 +89,8 @@ export class Files {
   }
 
   async delete(id, options) {
-    await this.#keys(options).deleteFile(id);
+    const keys = this.#keys(options);
+    await inPlace(this.#transport, options, () => keys.deleteFile(id));
   }
 
   async sweep(options = {}) {
@@ -152,7 +164,11 @@ export class FileKeys {
 
   // Returns the manifest that an id commits to; `null` if its key is absent.
   async find(id) {
-    const file = await this.manifest(format.stemOf(id));
+    const stem = format.stemOf(id);
+    // Each call on a stored file begins with this read.
+    const wait = this.#transport.begin(this.#options);
+    const read = () => this.manifest(stem);
+    const file = await admissionOf(this.#transport).run({ addresses: [this.#base] }, wait, read);
     if (file && file.id !== id)
       throw new ShoalError(
         'wrong_type',
@@ -336,8 +352,10 @@ export class FileKeys {
           headers.get('shoal-region'),
         );
       this.#date = headers.get('date');
+      noteServed(this.#transport);
       return body;
     } catch (error) {
+      if (error?.code === 'not_found') noteServed(this.#transport);
       own?.note(at, { code: error?.code });
       throw error;
     }

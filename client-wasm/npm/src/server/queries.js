@@ -6,6 +6,7 @@
 // and their documentation: server.d.ts.
 
 import { ShoalError } from '../errors.js';
+import { admissionOf } from '../http/admission.js';
 import { checkConditions, checkLifetime } from '../http/arguments.js';
 import { only, sleep } from '../http/call.js';
 import { Groups, responses } from '../http/groups.js';
@@ -234,14 +235,11 @@ export class Queries extends Groups {
     if (![prefix, from, to].every((bound) => bound == null || isText(bound)))
       throw new ShoalError('config', '`prefix`, `from` and `to` must be text');
     const request = { path: `data/${inPath(at)}/`, read: (page) => having(page, 'rows') };
+    const list = this.#lister(at, options);
     return {
       convert: entryOf,
       ask: (paging) =>
-        this.#list(
-          at,
-          { ...request, parameters: { prefix, from, to, reverse, keys, ...paging } },
-          options,
-        ),
+        list({ ...request, parameters: { prefix, from, to, reverse, keys, ...paging } }),
     };
   }
 
@@ -254,34 +252,35 @@ export class Queries extends Groups {
       if (!having(page, 'complete').complete) throw tooLarge();
       return page;
     };
+    const list = this.#lister(at, options);
     const ask = (paging) =>
-      this.#list(
-        at,
-        {
-          method: 'POST',
-          path: `query/${inPath(at)}`,
-          body: stringify({ ...query, ...paging }),
-          read,
-        },
-        options,
-      );
+      list({
+        method: 'POST',
+        path: `query/${inPath(at)}`,
+        body: stringify({ ...query, ...paging }),
+        read,
+      });
     return { convert: query.select ? projectionOf : documentOf, ask, query };
   }
 
-  // Sends a scan or a query to a region that has this client's writes.
-  #list(at, request, { level, below, ...options }) {
+  // Returns a function that sends the requests of one scan or query to a region that has this
+  // client's writes. Only the first is admitted, so a call that has begun goes before those that
+  // wait.
+  #lister(at, { level, below, ...options }) {
+    const transport = this.#transport;
     const prefixes = (below ? ['/', '%3A', '%2F'] : ['/']).map((separator) => at + separator);
-    const { guard } = this.#keys.own;
-    return this.#request(
-      {
-        ...request,
-        parameters: { ...request.parameters, level, below: below || null },
-        keyspaces: [keyspaceOf(at)],
-        prefixes,
-        guard,
-      },
-      options,
-    );
+    const scope = { keyspaces: [keyspaceOf(at)], prefixes, guard: this.#keys.own.guard };
+    let isAdmitted = false;
+
+    return (request) => {
+      const parameters = { ...request.parameters, level, below: below || null };
+      const scoped = { method: 'GET', ...request, parameters, ...scope };
+      const call = transport.begin(options);
+      const send = () => transport.request(scoped, call);
+      if (isAdmitted) return send();
+      isAdmitted = true;
+      return admissionOf(transport).run({ addresses: [at] }, call, send);
+    };
   }
 
   // Joins responses until the limit is reached. Begins no request after the timeout.
