@@ -118,8 +118,8 @@ class Admission:
 
         # After the loop, because the ticket of a closed event loop is released when it is woken.
         for ticket in admitted:
-            if ticket.wake:
-                ticket.wake()
+            if wake := ticket.wake:
+                wake()
 
     def _leave_keys(self, ticket: AdmissionTicket) -> None:
         for key in ticket.keys:

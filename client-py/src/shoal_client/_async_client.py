@@ -351,6 +351,8 @@ async def _wait_for_ticket(ticket: Ticket | TurnTicket, seconds: float) -> None:
         raise
     finally:
         timer.cancel()
+        # A cycle of references would cost each call of a burst time in the garbage collector.
+        ticket.wake = None
 
 
 def _resolve(future: asyncio.Future[None]) -> None:

@@ -97,5 +97,5 @@ class TurnTicket:
         if self.is_granted or any(self.turns.first_of(key) is not self for key in self.keys):
             return
         self.is_granted = True
-        if self.wake:
-            self.wake()
+        if wake := self.wake:
+            wake()

@@ -54,8 +54,8 @@ class Ticket:
         """Leaves the queue, or passes the name on. Further calls do nothing."""
         with self._locks.mutex:
             successor = self._leave()
-        if successor and successor.wake:
-            successor.wake()
+        if successor and (wake := successor.wake):
+            wake()
 
     def _leave(self) -> Ticket | None:
         holders = self._locks.holders.get(self._name)

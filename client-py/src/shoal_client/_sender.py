@@ -120,11 +120,13 @@ class Sender:
         finally:
             timer.cancel()
             exchange.abandon()
+            # Cycles of references would keep all items until the garbage collector finds them.
+            for attempt in joined.attempts:
+                attempt.batch = None
+                attempt.on_abandon = None
 
         for attempt in joined.end(exchange.outcome):
-            attempt.batch = None
             attempt.exchange = None
-            attempt.on_abandon = None
             self._start([attempt], None)
 
 

@@ -69,8 +69,7 @@ class Retries(Generic[T]):
         except ShoalError as refusal:
             raise self._reported(refusal) from None
 
-        # The error if there is no time for any attempt.
-        error = never_sent()
+        error: ShoalError | None = None
         while result := (yield from self._attempt_in_turn()):
             if not isinstance(result, Failure):
                 node, value = result
@@ -88,7 +87,7 @@ class Retries(Generic[T]):
             if pause > 0 and not result.pause_seconds:
                 yield LeavePlace()
             yield Sleep(pause)
-        raise self._reported(error)
+        raise self._reported(error or never_sent())
 
     def note_failure(self, node: Node, failure: Failure) -> None:
         error = failure.error
