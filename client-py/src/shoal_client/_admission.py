@@ -21,9 +21,9 @@ from collections.abc import Callable, Sequence
 from ._calls import Admit, Call, never_sent
 from ._errors import ShoalError
 
-#: Twice the attempts in flight, so that batches are full. With more places, more calls would be
-#: unfinished at the deadline of a burst.
-PLACES_COUNT = 256
+#: Two full batches, which is the bound of the attempts in flight, too. A call with a further place
+#: would only wait for those, at a higher cost than here.
+PLACES_COUNT = 128
 #: The weight of the latest call in the usual duration.
 LATEST_WEIGHT = 1 / 16
 #: A call that has waited begins only if it has this many usual durations left, or half of its time.

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from .._admission import PLACES_COUNT
 from .._calls import Call, LeavePlace, Lock, Sleep, never_sent
 from .._errors import ShoalError, UnknownOutcome
 from .._http.messages import HttpResponse, TransportError
@@ -35,9 +36,9 @@ ATTEMPT_PART = 0.3
 TRANSACTION_SECONDS = 3
 #: It lasts until the deadline if less than this time would be left for another one.
 LAST_ATTEMPT_SECONDS = 1
-#: Most calls of one pool that have attempts in flight, without watches and held locks: two full
-#: batches. It bounds the connections of a client.
-CALLS_MAX = 128
+#: Most calls of one pool that have attempts in flight, without watches and held locks. It bounds
+#: the connections of a client.
+CALLS_MAX = PLACES_COUNT
 PAUSE_FIRST_SECONDS = 0.025
 PAUSE_MAX_SECONDS = 1.0
 #: These refusals are the fault of a node if another one then serves the request.

@@ -12,13 +12,13 @@
 
 import { ShoalError } from '../errors.js';
 import { neverSent } from './call.js';
-import { keyspaceOf } from './transport.js';
+import { REQUESTS_MAX, keyspaceOf } from './transport.js';
 
 /** @import { Call } from './call.js' */
 
-// Several times the attempts in flight, so that batches are full. With more places, more calls
-// would be unfinished at the deadline of a burst.
-export const PLACES_COUNT = 256;
+// A call with a further place would only wait for the attempts in flight, at a higher cost than
+// here.
+export const PLACES_COUNT = REQUESTS_MAX;
 // The weight of the latest call in the usual duration.
 const LATEST_WEIGHT = 1 / 16;
 // A call that has waited begins only if it has this many usual durations left, or half of its time.

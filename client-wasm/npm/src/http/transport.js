@@ -58,7 +58,7 @@ const RESPONSE_MS = 100;
 // Its attempt lasts until the deadline if less than this time would be left for another one.
 const LAST_ATTEMPT_MS = 1000;
 // Attempts in flight. Each takes a connection, unless it is in a batch.
-const REQUESTS_MAX = 64;
+export const REQUESTS_MAX = 64;
 const PAUSE_FIRST_MS = 25;
 export const PAUSE_MS_MAX = 1000;
 // The settings of a keyspace are fetched again after this time, because another one may have taken
