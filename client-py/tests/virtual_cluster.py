@@ -101,7 +101,8 @@ class VirtualCluster:
             if url.path == "/v1/transaction" and "code" not in document:
                 document = {"results": [document]}
         else:
-            behaviour = node
+            is_scripted = url.path == "/readyz" and node.get("checks_ms")
+            behaviour = {"delay_ms": node["checks_ms"].pop(0)} if is_scripted else node
             document = self._other(name, url.path)
         end = _broken() if behaviour.get("reset") else _response(node, document)
         *parts, last = self._times_of_parts(behaviour)

@@ -91,7 +91,8 @@ export class ScriptedCluster {
     if (request.isBatch) return this.#stream(request);
     if (request.attempts.length > 0) return this.#single(request);
 
-    await this.#delay(node);
+    const checkMs = url.pathname === '/readyz' && node.checks_ms?.shift();
+    await this.#delay(checkMs ? { delay_ms: checkMs } : node);
     return respond(node, this.#describe(name, url));
   };
 

@@ -31,6 +31,9 @@ DELAY_SECONDS_FIRST = 0.1
 #: A node is silent if a check takes `DELAY_SECONDS_FIRST` longer than this many checks of another
 #: node. That one may have had a connection, which saves up to three round trips.
 SILENCE_FACTOR = 4
+#: It gets this time instead if it has passed a check during the attempt. A full link drops packets,
+#: and TCP repeats the first one of a connection after a second.
+LOSS_SECONDS = 1.5
 #: The budget: a tenth of the requests, and a reserve for a client whose calls are all stuck.
 TOKENS_PER_REQUEST = 0.1
 TOKENS_PER_SECOND = 10
@@ -177,7 +180,8 @@ def _is_silent(late: Attempt, second: Node) -> Call[bool]:
     A full link delays the checks of both.
     """
     own = late.node.readiness
-    silent_seconds = time.monotonic() - own.asked_at - DELAY_SECONDS_FIRST
+    grace_seconds = LOSS_SECONDS if own.proven_at > late.began else DELAY_SECONDS_FIRST
+    silent_seconds = time.monotonic() - own.asked_at - grace_seconds
     if own.is_confirmed or silent_seconds <= 0:
         return False
 

@@ -17,6 +17,8 @@ class Readiness:
         self.asked_at = -math.inf
         #: When the node has last said that it is ready.
         self.ready_at = -math.inf
+        #: When that check began. The node was ready at some later time.
+        self.proven_at = -math.inf
         #: A time and not a flag, because a check can be cancelled, or lost in a fork.
         self._in_flight_until = -math.inf
 
@@ -37,3 +39,4 @@ class Readiness:
         self._in_flight_until = now
         if is_ready:
             self.ready_at = now
+            self.proven_at = self.asked_at

@@ -16,6 +16,8 @@ export class Readiness {
   askedAt = -Infinity;
   // When the node has last said that it is ready.
   readyAt = -Infinity;
+  // When that check began. The node was ready at some later time.
+  provenAt = -Infinity;
   #isAsking = false;
   #ask;
 
@@ -33,7 +35,10 @@ export class Readiness {
     if (this.#isAsking || this.askedAt >= since) return;
     this.#isAsking = true;
     this.askedAt = performance.now();
-    if (await this.#ask(ms)) this.readyAt = performance.now();
+    if (await this.#ask(ms)) {
+      this.readyAt = performance.now();
+      this.provenAt = this.askedAt;
+    }
     this.#isAsking = false;
   }
 }
@@ -42,7 +47,8 @@ export class Readiness {
 export class Progress {
   // Whether a result is in the middle of arriving.
   isReceiving = false;
-  #movedAt = performance.now();
+  beganAt = performance.now();
+  #movedAt = this.beganAt;
 
   /** @param {Readiness} [readiness] That of the node, if the request is large. */
   constructor(readiness) {

@@ -23,6 +23,9 @@ const DELAY_FIRST_MS = 100;
 // A node is silent if a check takes `DELAY_FIRST_MS` longer than this many checks of another node.
 // That one may have had a connection, which saves up to three round trips.
 const SILENCE_FACTOR = 4;
+// It gets this time instead if it has passed a check during the attempt. A full link drops packets,
+// and TCP repeats the first one of a connection after a second.
+const LOSS_MS = 1500;
 
 // Why an attempt is cancelled: the first one by its hedge, or the hedge by the first one.
 export const OVERTAKEN = new Error('a hedge was faster');
@@ -80,14 +83,15 @@ export class Hedging {
 
   // Returns false if a delivery may only be waiting for a slow link.
   #mayHelp(delivery, second) {
-    const { isReceiving, readiness: own } = delivery?.progress ?? {};
+    const { isReceiving, beganAt, readiness: own } = delivery?.progress ?? {};
     if (isReceiving) return false;
     if (!own) return true;
 
     // The node of a large request must respond much later than the other one. A full link delays
     // the checks of both.
     delivery.progress.keepChecking(delivery.ms);
-    const silentMs = performance.now() - own.askedAt - DELAY_FIRST_MS;
+    const graceMs = own.provenAt > beganAt ? LOSS_MS : DELAY_FIRST_MS;
+    const silentMs = performance.now() - own.askedAt - graceMs;
     if (own.readyAt >= own.askedAt || silentMs <= 0) return false;
     const other = this.#readinessOf(second);
     other.check(own.askedAt, delivery.ms);
