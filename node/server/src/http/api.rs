@@ -30,6 +30,7 @@ mod policy;
 mod queries;
 mod quotas;
 mod sessions;
+mod shown;
 mod target;
 mod transaction;
 mod unsupported;
@@ -62,8 +63,10 @@ use conditional::{RequestedChange, Terms};
 pub(super) use context::CONTEXT;
 use context::SeenContext;
 pub(super) use me::RecentProfiles;
-use parameters::{DeleteParameters, ReadParameters, Representation, WriteParameters};
+pub(super) use parameters::Representation;
+use parameters::{DeleteParameters, ReadParameters, WriteParameters};
 use sessions::WriteNumber;
+use shown::ShownKey;
 use target::{AddressedObject, FoundRecord, SentWrite, WriteOutcome};
 
 /// Returns all routes of the API. Each handler must take an `HttpCaller`, which fails if
@@ -220,23 +223,17 @@ async fn read(caller: HttpCaller, request: Request) -> Result<Response, Problem>
         unsupported::check_unconditional(&headers, true)?;
     }
 
+    let show =
+        if accept::prefers_bytes(&headers) { ShownKey::bytes_response } else { ShownKey::response };
     let FoundRecord { record, context, version } =
-        target.read(&caller, &reading, SeenContext::read(&headers)?.into()).await?;
+        target.read(&caller, &reading, SeenContext::read(&headers)?.into(), show).await?;
     if let Some(response) = conditional::unmet_read(&headers, version).filter(|_| is_consistent) {
         return Ok(response);
     }
     // The context is returned for an absent key, too, because the next write needs it.
-    let mut headers =
+    let headers =
         if is_consistent { conditional::etag(version) } else { context::headers(&context) };
-    Ok(match record {
-        Ok(record) => {
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
-            let mut response = Response::new(Box::<str>::from(record).into_string().into());
-            *response.headers_mut() = headers;
-            response
-        }
-        Err(problem) => (headers, problem).into_response(),
-    })
+    Ok((headers, record).into_response())
 }
 
 /// Replaces the value of a register, or a document, by the body.

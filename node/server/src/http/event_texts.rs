@@ -1,7 +1,8 @@
 //! The texts of the latest events, so that a change is written as JSON once for all its streams.
 //!
-//! Shape: the watches of a shared poll get the same buffer, so its address finds the text. All
-//! texts are dropped when they are too many, and when the second changes, because values expire.
+//! Shape: the watches of a shared poll get the same buffer, so its address and the representation
+//! find the text. All texts are dropped when they are too many, and when the second changes,
+//! because values expire.
 //! Invariant: a stream gets a text only for a row that it has read itself.
 
 use std::collections::BTreeMap;
@@ -11,25 +12,36 @@ use shoal_client::WatchEvent;
 use shoal_protocol::client::Row;
 use shoal_protocol::time::WallTime;
 
+use super::api::Representation;
+
 #[derive(Default)]
 pub(super) struct EventTexts(Mutex<KeptTexts>);
 
 #[derive(Default)]
 struct KeptTexts {
     second: u64,
-    by_address: BTreeMap<usize, Arc<(Row, String)>>,
+    by_address: BTreeMap<TextKey, Arc<(Row, String)>>,
     bytes: usize,
 }
 
+/// The address of a row's buffer, and the form of its text.
+type TextKey = (usize, Representation);
+
 impl EventTexts {
     /// Returns the text of these events, if all of them were written before.
-    pub(super) fn find(&self, now: WallTime, events: &[WatchEvent]) -> Option<String> {
-        self.find_or_write(now, events, |_| Err(())).ok()
+    pub(super) fn find(
+        &self,
+        representation: Representation,
+        now: WallTime,
+        events: &[WatchEvent],
+    ) -> Option<String> {
+        self.find_or_write(representation, now, events, |_| Err(())).ok()
     }
 
     /// Returns the text of these events, and calls `write` for those that are new.
     pub(super) fn find_or_write<E>(
         &self,
+        representation: Representation,
         now: WallTime,
         events: &[WatchEvent],
         write: impl Fn(&WatchEvent) -> Result<String, E>,
@@ -41,30 +53,31 @@ impl EventTexts {
                 all += &write(event)?;
                 continue;
             };
-            if let Some(kept) = self.kept(second, row).filter(|kept| kept.0 == *row) {
+            let key = (row.object.as_ptr().addr(), representation);
+            if let Some(kept) = self.kept(second, key).filter(|kept| kept.0 == *row) {
                 all += &kept.1;
             } else {
                 let text = write(event)?;
                 all += &text;
-                self.keep(second, row, text);
+                self.keep(second, key, row, text);
             }
         }
         Ok(all)
     }
 
-    fn kept(&self, second: u64, row: &Row) -> Option<Arc<(Row, String)>> {
+    fn kept(&self, second: u64, key: TextKey) -> Option<Arc<(Row, String)>> {
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.by_address.get(&row.object.as_ptr().addr()).filter(|_| kept.second == second).cloned()
+        kept.by_address.get(&key).filter(|_| kept.second == second).cloned()
     }
 
-    fn keep(&self, second: u64, row: &Row, text: String) {
+    fn keep(&self, second: u64, key: TextKey, row: &Row, text: String) {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let bytes = ENTRY_BYTES + row.object.len() + text.len();
         if kept.second != second || kept.bytes + bytes > KEPT_BYTES_MAX {
             *kept = KeptTexts { second, ..KeptTexts::default() };
         }
         kept.bytes += bytes;
-        kept.by_address.insert(row.object.as_ptr().addr(), Arc::new((row.clone(), text)));
+        kept.by_address.insert(key, Arc::new((row.clone(), text)));
     }
 }
 
@@ -80,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_serves_only_its_own_row_and_only_for_a_moment() {
+    fn a_text_serves_only_its_own_row_and_representation_and_only_for_a_moment() {
         let texts = EventTexts::default();
         let object = Bytes::from(vec![1]);
         let changed = |key: &'static str| {
@@ -93,11 +106,11 @@ mod tests {
         };
         let event = changed("a");
         let other = changed("b");
-        texts.find_or_write(WallTime(0), &event, |_| Ok::<_, ()>("text".into())).unwrap();
-        assert_eq!(texts.find(WallTime(1), &event).as_deref(), Some("text"));
-        assert_eq!(
-            [texts.find(WallTime(1), &other), texts.find(WallTime(1_000), &event)],
-            [None, None]
-        );
+        let record = Representation::Record;
+        texts.find_or_write(record, WallTime(0), &event, |_| Ok::<_, ()>("text".into())).unwrap();
+        assert_eq!(texts.find(record, WallTime(1), &event).as_deref(), Some("text"));
+        assert_eq!(texts.find(record, WallTime(1), &other), None);
+        assert_eq!(texts.find(record, WallTime(1_000), &event), None);
+        assert_eq!(texts.find(Representation::Document, WallTime(1), &event), None);
     }
 }

@@ -1,11 +1,11 @@
-//! Decides from the header `Accept` whether a client gets a document, or a stream.
+//! Decides from the header `Accept` whether a client gets a document, a stream, or bytes.
 //!
 //! Source: RFC 9110 §12.5.1. If several ranges match a type, the most specific one gives its
 //! weight. Ranges that cannot be parsed are ignored.
 
 use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, StatusCode};
-use mime::{APPLICATION_JSON, Mime, STAR, TEXT_EVENT_STREAM};
+use mime::{APPLICATION_JSON, APPLICATION_OCTET_STREAM, Mime, STAR, TEXT_EVENT_STREAM};
 
 use super::Problem;
 
@@ -19,7 +19,12 @@ pub(super) fn prefers_lines(headers: &HeaderMap) -> bool {
     LINES.parse().is_ok_and(|lines| prefers(headers, &lines))
 }
 
-fn prefers(headers: &HeaderMap, stream: &Mime) -> bool {
+/// Whether the client prefers the bytes of a value to its record.
+pub(super) fn prefers_bytes(headers: &HeaderMap) -> bool {
+    prefers(headers, &APPLICATION_OCTET_STREAM)
+}
+
+fn prefers(headers: &HeaderMap, other: &Mime) -> bool {
     let accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     // Most clients send one of these, which need no parsing.
     if headers.get_all(ACCEPT).iter().all(|list| list == "*/*" || list == super::JSON) {
@@ -29,7 +34,7 @@ fn prefers(headers: &HeaderMap, stream: &Mime) -> bool {
         .flat_map(|list| list.split(','))
         .filter_map(|range| range.trim().parse().ok())
         .collect();
-    weight(&ranges, stream) > weight(&ranges, &APPLICATION_JSON)
+    weight(&ranges, other) > weight(&ranges, &APPLICATION_JSON)
 }
 
 /// Refuses a client that prefers events, for a path that has none.

@@ -33,6 +33,7 @@ use super::conditional::{DoneDocument, RequestedChange, Terms};
 use super::context::SeenContext;
 use super::parameters::{self, ReadParameters, WriteParameters};
 use super::sessions::WriteNumber;
+use super::shown::ShownKey;
 use super::target::{AddressedObject, FoundRecord, SentWrite, WriteDocument, WriteOutcome};
 use super::{HttpCaller, Problem, accept, context, operation};
 use crate::http::memory::{RequestMemory, no_capacity};
@@ -294,7 +295,7 @@ async fn run_item(
             r#as: writing.r#as,
         };
         let FoundRecord { record, context, .. } =
-            target.read(caller, &reading, seen.into()).await?;
+            target.read(caller, &reading, seen.into(), ShownKey::json).await?;
 
         // An absent key of a keyspace that merges comes with a context, which its next write needs.
         let record = match record {

@@ -1,8 +1,9 @@
 //! Reports the changes of a collection, a subtree or a keyspace as server-sent events.
 //!
-//! Shape: `changed` and `deleted` have a record; `caught_up` follows the existing rows; after
-//! `restarted` all rows follow again. `error` has a problem, and ends the stream. Each event has a
-//! position: a whole one as its id, or an edit of the previous one in a line `position`.
+//! Shape: `changed` has a record or a document, and `deleted` the names of a key; `caught_up`
+//! follows the existing rows; after `restarted` all rows follow again. `error` has a problem, and
+//! ends the stream. Each event has a position: a whole one as its id, or an edit of the previous
+//! one in a line `position`.
 //! Source: docs/reference/http.md.
 //! Invariants: an id follows all events that its position has passed. A stream is never silent for
 //! longer than `HEARTBEAT`.
@@ -47,6 +48,7 @@ use crate::limits::time_shares::step;
 struct ChangeStream {
     caller: Arc<HttpCaller>,
     spec: KeyspaceSpec,
+    representation: Representation,
     watcher: Watcher<LocalSender>,
     /// The event that has the first id, if any.
     opening: &'static str,
@@ -78,7 +80,7 @@ struct LocalSender(Arc<HttpCaller>);
 /// Returns where a watch begins. A browser that reconnects sends its first URL again, so the header
 /// overrides the parameter.
 pub(super) fn start(
-    parameters: WatchParameters,
+    parameters: &WatchParameters,
     headers: &HeaderMap,
 ) -> Result<WatchFrom, Problem> {
     let id = headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()));
@@ -94,6 +96,7 @@ pub(super) async fn watch(
     info: KeyspaceInfo,
     scope: ScanScope,
     from: WatchFrom,
+    representation: Representation,
 ) -> Result<Response, Problem> {
     let is_whole = scope.spans_partitions();
     let is_new = !matches!(from, WatchFrom::Position(_));
@@ -134,6 +137,7 @@ pub(super) async fn watch(
         _counted: counted,
         caller,
         spec: info.spec,
+        representation,
         watcher,
         opening,
         last_id: None,
@@ -290,15 +294,15 @@ impl ChangeStream {
         for events in pieces(events, bytes_of) {
             let bytes = events.iter().map(bytes_of).sum();
             let spec = self.spec;
+            let representation = self.representation;
             let now = self.caller.now();
             let texts = Arc::clone(&self.caller.site.event_texts);
-            let piece = if let Some(piece) = texts.find(now, &events) {
+            let piece = if let Some(piece) = texts.find(representation, now, &events) {
                 piece
             } else {
-                let write = move |event: &WatchEvent| text_of(spec, now, event);
-                self.caller
-                    .compute(bytes, move || texts.find_or_write(now, &events, write))
-                    .await??
+                let write = move |event: &WatchEvent| text_of(spec, representation, now, event);
+                let write_all = move || texts.find_or_write(representation, now, &events, write);
+                self.caller.compute(bytes, write_all).await??
             };
             self.caller.held.count_text(text.len() + piece.len())?;
             step().await;
@@ -308,12 +312,17 @@ impl ChangeStream {
     }
 }
 
-fn text_of(spec: KeyspaceSpec, now: WallTime, event: &WatchEvent) -> Result<String, Problem> {
+fn text_of(
+    spec: KeyspaceSpec,
+    representation: Representation,
+    now: WallTime,
+    event: &WatchEvent,
+) -> Result<String, Problem> {
     let (name, data) = match event {
         WatchEvent::CaughtUp => ("caught_up", "{}".to_owned()),
         WatchEvent::Restarted => ("restarted", "{}".to_owned()),
         WatchEvent::Progress => ("progress", "{}".to_owned()),
-        WatchEvent::Changed(row) => match record_of(spec, Representation::Record, now, row)? {
+        WatchEvent::Changed(row) => match record_of(spec, representation, now, row)? {
             Some(record) if !row.object.is_empty() => ("changed", record),
             Some(_) | None => {
                 ("deleted", record::deleted(&row.collection, &row.key).map_err(Problem::damaged)?)

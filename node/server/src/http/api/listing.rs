@@ -41,7 +41,8 @@ pub(super) async fn show(
     let below = watch.as_ref().map_or(listing.below, |watch| watch.below);
     let (info, scope) = scope(&caller, uri, below).await?;
     if let Some(watch) = watch {
-        return changes::watch(caller, info, scope, changes::start(watch, headers)?).await;
+        let from = changes::start(&watch, headers)?;
+        return changes::watch(caller, info, scope, from, watch.r#as).await;
     }
 
     let ListParameters {

@@ -86,10 +86,10 @@ pub(super) struct GroupChangesParameters {
 }
 
 /// How the content of a key is read and written.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Representation {
+pub(in crate::http) enum Representation {
     /// With its types, siblings and expiries.
     #[default]
     Record,
@@ -188,6 +188,7 @@ pub(super) struct WatchParameters {
     pub(super) position: String,
     /// `false`: a new watch leaves out the current content.
     pub(super) initial: Option<bool>,
+    pub(super) r#as: Representation,
 }
 
 /// Parameters for listing the collections of a keyspace.

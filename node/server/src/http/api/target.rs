@@ -7,7 +7,7 @@ use axum::Json;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 use shoal_client::lifetime::{Lifetime, check_within};
 use shoal_protocol::address::{Address, Place};
 use shoal_protocol::causality::EncodedContext;
@@ -23,9 +23,8 @@ use super::context::SeenContext;
 use super::documents::{DocumentForm, DocumentWrite, keep_lifetime, read_lifetime};
 use super::parameters::{QuorumParameter, ReadParameters, Representation, WriteParameters};
 use super::sessions::WriteNumber;
+use super::shown::ShownKey;
 use super::{HttpCaller, Problem, context, keyspaces};
-use crate::json::document::DocumentRow;
-use crate::json::record::RecordDocument;
 use crate::json::reports::Versioning;
 
 /// The object that an address names, and its keyspace.
@@ -35,9 +34,9 @@ pub(super) struct AddressedObject {
 }
 
 /// The result of a read.
-pub(super) struct FoundRecord {
-    /// The key's record, or the error that there is none.
-    pub(super) record: Result<Box<RawValue>, Problem>,
+pub(super) struct FoundRecord<T> {
+    /// The key's record in the form that the caller has chosen, or the error that there is none.
+    pub(super) record: Result<T, Problem>,
     pub(super) context: EncodedContext,
     /// The version of the value, in a consistent keyspace.
     pub(super) version: Option<Version>,
@@ -81,13 +80,14 @@ impl AddressedObject {
         Ok(Self { place, info })
     }
 
-    /// Reads the key, in a state that includes `min_ctx`.
-    pub(super) async fn read(
+    /// Reads the key, in a state that includes `min_ctx`. `show` writes its content.
+    pub(super) async fn read<T: Send + 'static>(
         &self,
         caller: &HttpCaller,
         reading: &ReadParameters,
         min_ctx: Option<EncodedContext>,
-    ) -> Result<FoundRecord, Problem> {
+        show: fn(ShownKey) -> Result<T, Problem>,
+    ) -> Result<FoundRecord<T>, Problem> {
         let Got { object, context, weak, .. } = self.get(caller, reading, min_ctx, None).await?;
 
         // Decoding and writing JSON can take long, and may run on another thread. So the closure
@@ -102,27 +102,14 @@ impl AddressedObject {
             let object = Object::decode_shared(&object).map_err(Problem::damaged)?;
             let context =
                 if has_versions { context } else { context.with_totals(&SeenTotals::of(&object)) };
-            let shown = Some(context::text(&context));
             let view = object.client_view(conflict, now);
             let versioning = Versioning::of(&object);
-            let Place { collection, key, .. } = &place;
             let record = if view == View::Absent {
                 Err(Problem::not_found(weak))
             } else {
                 let lifetime = object.document_lifetime(conflict, now);
-                let text = match representation {
-                    Representation::Record => {
-                        let row = RecordDocument::new(collection, key, &view, shown)
-                            .expiring(&view, lifetime);
-                        to_raw_value(&row.versioned(versioning).weak(weak))
-                    }
-                    Representation::Document => {
-                        let row = DocumentRow::new(collection, key, &view, shown)
-                            .expiring(&view, lifetime);
-                        to_raw_value(&row.versioned(versioning).weak(weak))
-                    }
-                };
-                text.map_err(Problem::damaged)
+                let context = context::text(&context);
+                show(ShownKey { place, view, lifetime, context, versioning, weak, representation })
             };
             Ok(FoundRecord { record, context, version: versioning.version })
         };

@@ -193,6 +193,30 @@ async fn json_is_returned_as_json_with_any_spelling_of_its_media_type() {
 }
 
 #[tokio::test]
+async fn only_a_single_value_that_is_not_json_is_read_as_bytes_and_never_with_its_own_type() {
+    let api = Api::start().await;
+    let read = async |key: &str, accept: &str| {
+        api.send(&format!("GET /v1/data/app/{key}"), &[("accept", accept)], "").await
+    };
+    let bytes = "application/octet-stream";
+    let page = [("content-type", "text/html"), ("shoal-context", "none")];
+    api.send("PUT /v1/data/app/page", &page, b"<p>\xff").await;
+
+    let raw = read("page", bytes).await;
+    assert_eq!(raw.body, b"<p>\xff");
+    assert_eq!(raw.header("content-type"), Some(bytes));
+    assert_eq!(raw.header("x-content-type-options"), Some("nosniff"));
+    assert!(raw.header("shoal-context").is_some());
+    assert_eq!(document(&read("page", "text/html, */*;q=0.8").await)["type"], "register");
+
+    api.send("PUT /v1/data/app/page", &page, "a sibling").await;
+    assert_eq!(document(&read("page", bytes).await)["values"].as_array().unwrap().len(), 2);
+    api.send("PUT /v1/data/app/json", &[("shoal-context", "none")], "1").await;
+    assert_eq!(document(&read("json", bytes).await)["values"][0]["json"], 1);
+    assert_eq!(read("absent", bytes).await.status, 404);
+}
+
+#[tokio::test]
 async fn an_expiry_is_refused_if_no_register_is_written() {
     let api = Api::start().await;
     for (line, body) in [

@@ -87,6 +87,27 @@ async fn create_keyspace(address: SocketAddr) {
 }
 
 #[tokio::test]
+async fn streams_of_one_collection_get_a_change_each_in_its_own_representation() {
+    let cluster = Cluster::start_empty(1).await.unwrap();
+    let address = cluster.address(0);
+    create_keyspace(address).await;
+    let mut records = EventLines::open(address, "app/c/").await;
+    let mut documents = EventLines::open(address, "app/c/?as=document").await;
+    for events in [&mut records, &mut documents] {
+        events.after("event: caught_up").await;
+    }
+
+    send_to(address, "PUT /v1/data/app/c/k?as=document", &[], r#"{"a": 1}"#).await;
+    let mut changes = Vec::new();
+    for events in [&mut records, &mut documents] {
+        events.after("event: changed").await;
+        changes.push(serde_json::from_str::<Value>(&events.after("data: ").await).unwrap());
+    }
+    assert_eq!(changes[0]["type"], "map");
+    assert_eq!(changes[1]["value"], json!({"a": 1}));
+}
+
+#[tokio::test]
 async fn a_stream_reports_that_its_keyspace_is_gone_and_its_position_restarts_in_the_next_one() {
     let cluster = Cluster::start_empty(1).await.unwrap();
     let address = cluster.address(0);
