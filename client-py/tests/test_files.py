@@ -9,15 +9,19 @@ import os
 import pathlib
 import subprocess
 import tempfile
+import threading
 import time
 import unittest
 from hashlib import sha256
 from unittest import mock
 
+import httpx
 from cluster import ROOT, TIMEOUT, start
+from scripted import through
 
-from shoal_client import AsyncClient, Client, FileInfo, ShoalError
+from shoal_client import AsyncClient, Client, FileInfo, Files, ShoalError
 from shoal_client._files import FileKeys
+from shoal_client._window import CALLS_MAX, Window
 
 CHUNK = 256 * 1024
 CASES = json.loads(pathlib.Path(__file__).with_name("files.json").read_text())
@@ -34,6 +38,38 @@ class Pipe(io.BytesIO):
         if piece := super().read(min(size or 0, 100_000)):
             return piece
         raise BrokenPipeError
+
+
+class Gate(httpx.HTTPTransport):
+    """Holds the requests for the chunks after the first one until a full window of them is there.
+    Refuses those for the chunk `refused`.
+    """
+
+    def __init__(self, refused: int | None = None) -> None:
+        super().__init__()
+        self.refused = refused
+        self.barrier = threading.Barrier(CALLS_MAX, timeout=TIMEOUT)
+        self.places = threading.BoundedSemaphore(CALLS_MAX)
+        self.read_types: set[str] = set()
+
+    def handle_request(self, request: httpx.Request) -> httpx.Response:
+        if "~" not in request.url.path or request.method == "DELETE":
+            return super().handle_request(request)
+
+        assert self.places.acquire(blocking=False), "too many chunks are in flight"
+        try:
+            index = int(request.url.path[-4:], 16)
+            if 1 <= index <= CALLS_MAX:
+                self.barrier.wait()
+            if index == self.refused:
+                headers = {"Content-Type": "application/problem+json"}
+                return httpx.Response(400, headers=headers, json={"code": "limit", "detail": ""})
+            response = super().handle_request(request)
+            if request.method == "GET":
+                self.read_types.add(response.headers["Content-Type"])
+            return response
+        finally:
+            self.places.release()
 
 
 class FilesTest(unittest.TestCase):
@@ -97,7 +133,7 @@ class FilesTest(unittest.TestCase):
                 self.assertEqual(b"".join(files.stream(id, **options)), expected)
                 keys = [call.args[1] for call in read.call_args_list]
                 chunks_read = [int(key[-4:], 16) for key in keys if "~" in key]
-                self.assertEqual(chunks_read, 2 * case["chunks"])
+                self.assertCountEqual(chunks_read, 2 * case["chunks"])
         for options in CASES["ranged"]["invalid"]:
             self.assertRaisesRegex(ShoalError, "bad_request", files.get, id, **options)
             self.assertRaisesRegex(ShoalError, "bad_request", next, files.stream(id, **options))
@@ -108,6 +144,34 @@ class FilesTest(unittest.TestCase):
         with self.assertRaisesRegex(ShoalError, "incomplete"):
             files.get(id, start=2 * CHUNK, end=2 * CHUNK + 1)
         self.assertEqual(len(files.get(id, start=2 * CHUNK - 1, end=2 * CHUNK)), 1)
+
+    def gated(self, gate: Gate, path: str) -> Files:
+        # With so much time, each chunk counts as quick.
+        shoal = through(gate, Client(self.urls, token=self.token, timeout=24 * 3600))
+        self.addCleanup(shoal.close)
+        return shoal.files(path)
+
+    def test_a_few_chunks_move_at_once_and_as_bytes(self) -> None:
+        gate = Gate()
+        files = self.gated(gate, "files/together")
+        data = os.urandom((CALLS_MAX + 2) * CHUNK + 1)
+        self.assertTrue(files.get(files.put(data).id) == data)
+        self.assertEqual(gate.read_types, {"application/octet-stream"})
+
+    def test_an_upload_with_a_refused_chunk_takes_back_those_that_were_sent_beside_it(self) -> None:
+        files = self.gated(Gate(refused=1), "files/refused")
+        self.assertRaisesRegex(ShoalError, "limit", files.put, bytes((CALLS_MAX + 2) * CHUNK))
+        self.assertEqual(self.keys("files/refused"), [])
+
+    def test_chunks_that_take_much_of_the_timeout_move_one_at_a_time(self) -> None:
+        keys = FileKeys(self.shoal._cluster, "files/slow")
+        for timeout, has_room in [(0, False), (24 * 3600, True)]:
+            window: Window[None] = Window(timeout)
+            self.shoal._run(window.add(keys.create("a", b"a")))
+            self.shoal._run(window.finish())
+            self.shoal._run(window.add(keys.create("b", b"b")))
+            self.assertEqual(window.has_room, has_room)
+            self.shoal._run(window.finish())
 
     def test_an_expiring_keyspace_is_refused(self) -> None:
         self.shoal.create_keyspace("brief", conflict="lww", ttl=60)

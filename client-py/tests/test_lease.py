@@ -9,7 +9,17 @@ from typing import Any
 from unittest import mock
 
 from shoal_client import Lease
-from shoal_client._calls import Admit, Await, Call, LeavePlace, Lock, Sleep, Start, WaitForTurn
+from shoal_client._calls import (
+    Admit,
+    Await,
+    Call,
+    Join,
+    LeavePlace,
+    Lock,
+    Sleep,
+    Start,
+    WaitForTurn,
+)
 from shoal_client._cluster.attempt import Attempt
 from shoal_client._cluster.cluster import Cluster
 from shoal_client._http.messages import HttpResponse
@@ -39,7 +49,7 @@ def time_of_loss(seconds: float, timeout: float, delay: Callable[[Attempt], floa
                 step = call.send(result)
             except StopIteration:
                 continue
-            assert not isinstance(step, Admit | Await | WaitForTurn)
+            assert not isinstance(step, Admit | Await | Join | WaitForTurn)
             if isinstance(step, Start):
                 resume(step.call, 0)
                 resume(call, 0)

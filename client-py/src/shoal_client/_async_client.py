@@ -20,7 +20,19 @@ from weakref import WeakKeyDictionary
 
 from ._admission import AdmissionTicket, leave_places
 from ._arrivals import Arrivals
-from ._calls import Admit, Await, Call, LeavePlace, Lock, Sleep, Start, Step, Wait, WaitForTurn
+from ._calls import (
+    Admit,
+    Await,
+    Call,
+    Join,
+    LeavePlace,
+    Lock,
+    Sleep,
+    Start,
+    Step,
+    Wait,
+    WaitForTurn,
+)
 from ._cluster.cluster import Cluster
 from ._data import Address, Change
 from ._files import AsyncFiles
@@ -283,6 +295,8 @@ class AsyncClient(Methods):
             return await asyncio.sleep(step.seconds)
         if isinstance(step, Await):
             return await step.awaitable
+        if isinstance(step, Join):
+            return await asyncio.wait([step.started])
         return self._start(step)
 
     async def _wait(self, step: Wait) -> None:
@@ -310,11 +324,12 @@ class AsyncClient(Methods):
             state.arrivals = Arrivals(self._cluster.timeout)
         return state.arrivals
 
-    def _start(self, step: Start) -> None:
+    def _start(self, step: Start) -> asyncio.Task[None]:
         background = self._state().background
         task = asyncio.create_task(self._run(step.call))
         background.add(task)
         task.add_done_callback(background.discard)
+        return task
 
 
 class _Waker:

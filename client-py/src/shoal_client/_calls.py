@@ -74,9 +74,16 @@ class WaitForTurn:
 
 @dataclass(slots=True)
 class Start:
-    """A step: begin another call, and do not wait for it."""
+    """A step: begin another call, and do not wait for it. Its result is the thread or the task."""
 
     call: Call[None]
+
+
+@dataclass(slots=True)
+class Join:
+    """A step: wait for the end of a call, by the result of its `Start`."""
+
+    started: Any
 
 
 @dataclass(slots=True)
@@ -86,7 +93,7 @@ class Await:
     awaitable: Awaitable[Any]
 
 
-Step = Wait | Sleep | Lock | Admit | LeavePlace | WaitForTurn | Start | Await
+Step = Wait | Sleep | Lock | Admit | LeavePlace | WaitForTurn | Start | Join | Await
 Call = Generator[Step, Any, T]
 
 

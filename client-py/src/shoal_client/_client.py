@@ -15,7 +15,7 @@ from typing import Any, TypeVar, cast
 from weakref import finalize
 
 from ._admission import AdmissionTicket, leave_places
-from ._calls import Admit, Await, Call, LeavePlace, Lock, Sleep, Step, Wait, WaitForTurn
+from ._calls import Admit, Await, Call, Join, LeavePlace, Lock, Sleep, Step, Wait, WaitForTurn
 from ._cluster.cluster import Cluster
 from ._data import Address, Change
 from ._errors import ShoalError
@@ -255,7 +255,11 @@ class Client(Methods):
             return time.sleep(step.seconds)
         if isinstance(step, Await):
             raise ShoalError("config", "an `async def` function needs an AsyncClient")
-        return threading.Thread(target=self._run, args=[step.call], daemon=True).start()
+        if isinstance(step, Join):
+            return step.started.join()
+        thread = threading.Thread(target=self._run, args=[step.call], daemon=True)
+        thread.start()
+        return thread
 
     def _wait(self, step: Wait) -> None:
         exchanges = []

@@ -23,16 +23,16 @@ from ._binding import generator, method
 from ._calls import Call, Step
 from ._cluster.cluster import Cluster
 from ._cluster.failure import MALFORMED
-from ._cluster.request import Request
+from ._cluster.request import BINARY, Request
 from ._data import Address, Json, check_integer, encode_json
 from ._errors import ShoalError
 from ._pages import Page, Pages
+from ._window import Window
 
 T = TypeVar("T")
 
 CHUNK_BYTES = 256 * 1024
 FILE_BYTES_MAX = 4096 * CHUNK_BYTES
-BINARY = "application/octet-stream"
 KEY = re.compile("(?P<stem>[^~]*[0-9a-f]{32})(~(?P<upload>[0-9a-f]{20})~[0-9a-f]{4})?")
 #: The ages in days at which an upload may be committed, and at which a sweep spares it. The second
 #: range is much wider, so a sweep never deletes chunks that are about to be committed.
@@ -75,7 +75,7 @@ class FileMethods:
         type: str = BINARY,
         prefix: str = "",
     ) -> Call[FileInfo]:
-        """Stores a new file, with one chunk of 256 KiB in memory at a time. Its id begins with
+        """Stores a new file, with a few chunks of 256 KiB in memory at a time. Its id begins with
         `prefix`.
 
         Raises `limit` above 1 GiB, and `bad_request` in a keyspace that cannot hold files. After an
@@ -93,12 +93,15 @@ class FileMethods:
             yield from keys.cluster.file_places.take()
         upload = f"{(yield from keys.now_ms()):012x}{secrets.token_hex(4)}"
         hashes: list[str] = []
+        writes: Window[None] = Window(keys.cluster.timeout)
         try:
             while chunk := _read_chunk(source):
                 size += len(chunk)
                 _check_size(size)
-                yield from keys.create(f"{stem}~{upload}~{len(hashes):04x}", chunk)
+                yield from writes.make_room()
+                yield from writes.add(keys.create(f"{stem}~{upload}~{len(hashes):04x}", chunk))
                 hashes.append(sha256(chunk).hexdigest())
+            yield from writes.finish()
 
             # A sweep or a delete may have removed chunks, and may yet remove those of an old
             # upload.
@@ -120,6 +123,8 @@ class FileMethods:
             }
             yield from keys.create(stem, manifest)
         except Exception:
+            # A chunk that is still on its way would be stored after the delete.
+            yield from writes.discard()
             # A sweep deletes the chunks that this leaves.
             with suppress(ShoalError):
                 yield from keys.delete(stem)
@@ -303,7 +308,10 @@ class FileKeys:
         an absent key.
         """
         headers = self.cluster.regions.own_write(self._address(key), "Shoal-Context")
+        headers["Accept"] = BINARY
         record = yield from self._send("GET", key, {"level": level}, headers=headers)
+        if "bytes" in record:
+            return record["bytes"]
         value = record.get("values", [{}])[0]
         return (
             None
@@ -338,15 +346,16 @@ class FileKeys:
             )
 
         stop = manifest["size"] if end is None else min(end, manifest["size"])
-        offset = start
-        while offset < stop:
-            # A hash covers a whole chunk, so the first and the last one are cut only after their
-            # check.
-            index = offset // CHUNK_BYTES
-            chunk_start = index * CHUNK_BYTES
-            chunk = yield from self._chunk(id, manifest, index)
-            yield chunk[offset - chunk_start : stop - chunk_start]
-            offset = chunk_start + CHUNK_BYTES
+        if start >= stop:
+            return
+
+        reads: Window[bytes] = Window(self.cluster.timeout)
+        for index in range(start // CHUNK_BYTES, (stop - 1) // CHUNK_BYTES + 1):
+            while not reads.has_room:
+                yield (yield from reads.take())
+            yield from reads.add(self._piece(id, manifest, index, range(start, stop)))
+        while not reads.is_empty:
+            yield (yield from reads.take())
 
     def delete(self, stem: str) -> Call[None]:
         """Deletes the manifest, and then the chunks of all uploads."""
@@ -356,8 +365,11 @@ class FileKeys:
     def delete_chunks(self, prefix: str) -> Call[int]:
         """Deletes the chunks with a prefix, and returns their number."""
         keys = yield from self.chunk_keys(prefix)
+        deletes: Window[Json] = Window(self.cluster.timeout)
         for key in keys:
-            yield from self._send("DELETE", key, {"quorum": "strict"})
+            yield from deletes.make_room()
+            yield from deletes.add(self._send("DELETE", key, {"quorum": "strict"}))
+        yield from deletes.finish()
         return len(keys)
 
     def chunk_keys(self, prefix: str) -> Call[list[str]]:
@@ -392,15 +404,18 @@ class FileKeys:
         if run:
             yield from visit(run)
 
-    def _chunk(self, id: str, manifest: Json, index: int) -> Call[bytes]:
-        """Returns a whole chunk, which agrees with the manifest."""
+    def _piece(self, id: str, manifest: Json, index: int, wanted: range) -> Call[bytes]:
+        """Returns the wanted bytes of a chunk, which agrees with the manifest."""
         chunk: bytes = yield from self.read(f"{_stem(id)}~{manifest['upload']}~{index:04x}")
         is_whole = isinstance(chunk, bytes) and len(chunk) == min(
             CHUNK_BYTES, manifest["size"] - index * CHUNK_BYTES
         )
         if not is_whole or sha256(chunk).hexdigest() != manifest["sha256"][index]:
             raise ShoalError("incomplete", f"chunk {index} of the file {id} is missing or wrong")
-        return chunk
+
+        # A hash covers a whole chunk, so the first and the last one are cut only after their check.
+        chunk_start = index * CHUNK_BYTES
+        return chunk[max(wanted.start - chunk_start, 0) : wanted.stop - chunk_start]
 
     def _listing(self, options: Json) -> Pages[re.Match[str] | None]:
         def request(paging: Json) -> Request:

@@ -7,6 +7,7 @@ import { test } from 'node:test';
 import { open as openReplica } from 'shoal-client';
 import { files } from 'shoal-client/files';
 import { Client } from 'shoal-client/server';
+import { Window } from '../src/files/window.js';
 import { casesIn } from './cases.mjs';
 import { open, until } from './cluster.mjs';
 
@@ -81,7 +82,7 @@ test('a range of a file reads only its chunks, and verifies all their bytes', as
     return fetch(url, options);
   }).files('docs/ranged');
   // A read that is late also goes to a second node.
-  const takeChunksRead = () => [...new Set(chunksRead.splice(0))];
+  const takeChunksRead = () => [...new Set(chunksRead.splice(0))].sort((a, b) => a - b);
 
   for (const { options, chunks } of ranges) {
     const expected = bytes.subarray(options.start, options.end);
@@ -106,6 +107,57 @@ test('a range of a file reads only its chunks, and verifies all their bytes', as
     code: 'incomplete',
   });
   assert.equal((await store.get(id, { start: 2 * CHUNK - 1, end: 2 * CHUNK })).size, 1);
+});
+
+// Returns files whose requests for the chunks after the first one wait until four are there. Those
+// for the chunk `refused` fail. `seen` has the most chunks in flight, and the types of their reads.
+function gated(path, refused) {
+  const seen = { atOnceMax: 0, types: new Set() };
+  const held = [];
+  let atOnce = 0;
+  const gate = async (url, options) => {
+    const index = parseInt(/~(\w{4})$/.exec(url.pathname)?.[1], 16);
+    if (Number.isNaN(index) || options.method === 'DELETE') return fetch(url, options);
+
+    seen.atOnceMax = Math.max(seen.atOnceMax, ++atOnce);
+    try {
+      if (index >= 1 && index <= 4) {
+        await new Promise((resolve) => {
+          if (held.push(resolve) === 4) for (const release of held.splice(0)) release();
+        });
+      }
+      if (index === refused) return problem('limit');
+      const response = await fetch(url, options);
+      if (options.method === 'GET') seen.types.add(response.headers.get('content-type'));
+      return response;
+    } finally {
+      atOnce--;
+    }
+  };
+  // With so much time, each chunk counts as quick.
+  return [new Client(cluster.url(), { timeoutMs: DAY_MS, fetch: gate }).files(path), seen];
+}
+
+test('four chunks move at once, and as bytes', async () => {
+  const [store, seen] = gated('docs/together');
+  const bytes = randomBytes(6 * CHUNK + 1);
+  const { id } = await store.put(bytes);
+  assert.ok(bytes.equals(await bytesOf(await store.get(id))));
+  assert.deepEqual(seen, { atOnceMax: 4, types: new Set(['application/octet-stream']) });
+});
+
+test('an upload with a refused chunk takes back those that were sent beside it', async () => {
+  const [store] = gated('docs/refused', 1);
+  await assert.rejects(store.put(new Uint8Array(6 * CHUNK)), { code: 'limit' });
+  assert.deepEqual(await keysOf('docs/refused'), []);
+});
+
+test('chunks that take much of the timeout move one at a time', async () => {
+  const window = new Window(0);
+  window.add(Promise.resolve());
+  await window.take();
+  window.add(Promise.resolve());
+  assert.equal(window.hasRoom, false);
 });
 
 test('bad input stores nothing, and a failed upload takes its chunks back', async () => {

@@ -26,7 +26,7 @@ from .hedge import HedgeBudget
 from .locator import Locator
 from .members import Members
 from .node import Node
-from .request import Request
+from .request import BINARY, Request
 from .retries import Retries
 from .sessions import Writer
 from .uploads import Uploads
@@ -294,7 +294,9 @@ def _node_seconds(attempt: Attempt) -> float:
 
 
 def _document_of_response(response: HttpResponse, attempt: Attempt) -> Any:
-    """Returns the JSON of a success or of an absent key, or else a `Failure`."""
+    """Returns the JSON of a success or of an absent key, or else a `Failure`. Bytes are returned
+    as the member `bytes`.
+    """
     request = attempt.request
     origin = attempt.node.origin
     if response.is_success and request.is_without_result:
@@ -302,6 +304,8 @@ def _document_of_response(response: HttpResponse, attempt: Attempt) -> Any:
 
     if response.is_success and response.has_type("application/json"):
         document = decode_json(response.body)
+    elif response.is_success and request.takes_bytes and response.has_type(BINARY):
+        document = {"bytes": response.body}
     else:
         failure = Failure.of_response(response, origin)
         if failure.error.code != "not_found" or request.method != "GET":

@@ -14,6 +14,7 @@ SMALL_BYTES_MAX = 16 * 1024
 #: The largest bodies that a node accepts.
 BODY_BYTES_MAX = 2 * 1024 * 1024
 TRANSACTION_BODY_BYTES_MAX = 8 * 1024 * 1024
+BINARY = "application/octet-stream"
 
 
 @dataclass(slots=True)
@@ -91,6 +92,11 @@ class Request:
     def is_stream(self) -> bool:
         """Whether it opens a watch."""
         return self.headers.get("Accept") == "text/event-stream"
+
+    @property
+    def takes_bytes(self) -> bool:
+        """Whether a node may respond with the bytes of a value, in the place of its record."""
+        return self.headers.get("Accept") == BINARY
 
     @property
     def is_small(self) -> bool:

@@ -180,6 +180,7 @@ export async function chunkAt(blob, at) {
 
 // Returns the bytes of a register's value; none if it is absent or JSON.
 export function bytesOf(value) {
+  if (value?.bytes) return value.bytes;
   const text = atob(value?.base64 ?? '');
   const bytes = new Uint8Array(text.length);
   for (let at = 0; at < text.length; at++) bytes[at] = text.charCodeAt(at);

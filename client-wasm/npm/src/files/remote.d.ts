@@ -46,9 +46,9 @@ export interface ByteRange {
  */
 export interface Files {
   /**
-   * Stores a new file, with one chunk of 256 KiB in memory at a time. Fails with `limit` above 1
-   * GiB, and with `bad_request` in a keyspace that cannot hold files. After a failure or an abort,
-   * it first tries to delete what it has sent.
+   * Stores a new file, with a few chunks of 256 KiB in memory at a time. Fails with `limit` above
+   * 1 GiB, and with `bad_request` in a keyspace that cannot hold files. After a failure or an
+   * abort, it first tries to delete what it has sent.
    */
   put(
     data: Uint8Array | ArrayBuffer | Blob | ReadableStream<Uint8Array> | AsyncIterable<Uint8Array>,

@@ -11,6 +11,7 @@ import { Call, only } from '../http/call.js';
 import { encodeAddress } from '../http/transaction.js';
 import * as format from './format.js';
 import { inPlace, noteServed } from './places.js';
+import { Window } from './window.js';
 
 // A node reads the values also for a listing of keys, so a long page would read the chunks that a
 // walk wants to skip.
@@ -41,19 +42,24 @@ export class Files {
     const file = { ...format.describe(data, options), size: 0 };
     this.#checkStream(data);
     const chunks = format.chunksOf(data);
+    const writes = keys.window();
     try {
       // Reading begins before any wait, because a stream of Node.js that fails without a reader
       // ends the process.
       let chunk = await nextOf(chunks, options.signal);
       Object.assign(file, await keys.begin());
-      for (; chunk; chunk = await nextOf(chunks, options.signal)) {
+      for (let index = 0; chunk; chunk = await nextOf(chunks, options.signal)) {
         file.size = format.checkSize(file.size + chunk.length);
-        file.sha256.push(await keys.append(file, chunk));
+        writes.add(keys.append(file, chunk, index++));
+        while (!writes.hasRoom) file.sha256.push(await writes.take());
       }
+      while (!writes.isEmpty) file.sha256.push(await writes.take());
       await keys.commit(file);
       return format.infoOf({ ...file, id: await format.idOf(file) });
     } catch (error) {
       chunks.return().catch(() => {});
+      // A chunk that is still on its way would be stored after the delete.
+      await writes.discard();
       // A sweep deletes the chunks that this leaves.
       if (file.upload)
         await this.#keys({ timeoutMs: options.timeoutMs })
@@ -135,11 +141,16 @@ export class FileKeys {
     return { upload: format.newUpload(this.now), sha256: [] };
   }
 
-  // Writes the next chunk, and returns its hash.
-  async append(file, bytes) {
+  // Returns a window for the requests of some chunks.
+  window() {
+    return new Window(this.#options.timeoutMs ?? this.#transport.timeoutMs);
+  }
+
+  // Writes a chunk, by default the next one, and returns its hash.
+  async append(file, bytes, index = file.sha256.length) {
     const hash = await format.hashOf(bytes);
     const isEqual = async (value) => (await format.hashOf(format.bytesOf(value))) === hash;
-    await this.#create(format.chunkKey(file, file.sha256.length), { bytes }, isEqual);
+    await this.#create(format.chunkKey(file, index), { bytes }, isEqual);
     return hash;
   }
 
@@ -186,15 +197,18 @@ export class FileKeys {
   // Yields the bytes from `start` up to `end`, with one piece for each chunk that has some of them.
   async *chunks(file, { start = 0, end = Infinity } = {}) {
     const stop = Math.min(end, file.size);
-    let offset = start;
-    while (offset < stop) {
+    if (start >= stop) return;
+
+    const reads = this.window();
+    const first = Math.floor(start / format.CHUNK_BYTES);
+    for (let index = first; index * format.CHUNK_BYTES < stop; index++) {
+      while (!reads.hasRoom) yield await reads.take();
       // A hash covers a whole chunk, so the first and the last one are cut only after their check.
-      const index = Math.floor(offset / format.CHUNK_BYTES);
       const chunkStart = index * format.CHUNK_BYTES;
-      const chunk = await this.#chunk(file, index);
-      yield chunk.subarray(offset - chunkStart, stop - chunkStart);
-      offset = chunkStart + format.CHUNK_BYTES;
+      const cut = (chunk) => chunk.subarray(Math.max(start - chunkStart, 0), stop - chunkStart);
+      reads.add(this.#chunk(file, index).then(cut));
     }
+    while (!reads.isEmpty) yield await reads.take();
   }
 
   async download(id, range) {
@@ -335,8 +349,10 @@ export class FileKeys {
     const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value));
     const at = this.#base + encodeAddress([key]);
     const own = this.#own;
+    // Only the transport of a server reads bytes that are not in base64.
+    const accept = this.#transport.bytesType;
     const scope = key
-      ? { headers: { 'shoal-context': own?.contextOf(at) } }
+      ? { headers: { 'shoal-context': own?.contextOf(at), accept } }
       : { prefixes: [at + encodeAddress([parameters.prefix ?? ''])] };
     const reading = method === 'GET' && { guard: own?.guard, ...scope };
     try {

@@ -12,6 +12,7 @@ import { Transport, VERDICTS } from '../http/transport.js';
 import { ServerRoutes } from './routes.js';
 import { checkBody } from './sizes.js';
 import { ALONE, Batching, mayShare } from './transport/batch.js';
+import { BINARY, deliverForBytes } from './transport/bytes.js';
 import { CancellableCall } from './transport/cancellable.js';
 import { parseNodes } from './transport/cluster-url.js';
 import { Hedging, OVERTAKEN } from './transport/hedge.js';
@@ -31,6 +32,8 @@ export class ServerTransport extends Transport {
   // Of the bodies in flight that are not tiny.
   #uploadsLength = 0;
   #hedging = new Hedging(this.routes.health, (node) => this.readinessOf(node));
+  // A get with this header `accept` can have a value with `bytes` (transport/bytes.js).
+  bytesType = BINARY;
   #batching = new Batching(this, () => this.routes.endTurn());
 
   constructor(nodes, { region, failover, fetch: ownFetch, ...options }) {
@@ -85,7 +88,9 @@ export class ServerTransport extends Transport {
       if (result === ALONE) {
         // A batch that was refused has taken some of the time.
         delivery.ms = Math.min(delivery.ms, call.leftMs);
-        result = await super.deliver(delivery, call);
+        result = await (delivery.headers.accept === BINARY
+          ? deliverForBytes(this, delivery, call)
+          : super.deliver(delivery, call));
       }
       health.served(sample);
       return result;

@@ -1,8 +1,8 @@
 // The part of `fetch` that the client uses, on `node:http`. The `fetch` of Node.js takes ten times
 // the processor time, and cannot verify a certificate by a pin.
 //
-// Shape: a response has `status`, `ok`, `headers`, `text()` and `body.getReader()`. All clients of
-// a process share their connections, as with `fetch`.
+// Shape: a response has `status`, `ok`, `headers`, `text()`, `arrayBuffer()` and
+// `body.getReader()`. All clients of a process share their connections, as with `fetch`.
 // Invariant: an idle connection keeps no process alive, because the agents of Node.js unref it.
 
 import { ShoalError } from '../../errors.js';
@@ -120,6 +120,15 @@ class NodeResponse {
     });
   }
 
+  arrayBuffer() {
+    return new Promise((resolve, reject) => {
+      const chunks = [];
+      this.#message.on('data', (chunk) => chunks.push(chunk));
+      this.#message.on('end', () => resolve(joined(chunks).buffer));
+      this.#message.on('error', reject);
+    });
+  }
+
   get body() {
     const getReader = () => {
       const chunks = this.#message[Symbol.asyncIterator]();
@@ -127,4 +136,15 @@ class NodeResponse {
     };
     return { getReader };
   }
+}
+
+// Unlike `Buffer.concat`, this shares no memory with other data of the process.
+function joined(chunks) {
+  const bytes = new Uint8Array(chunks.reduce((length, chunk) => length + chunk.length, 0));
+  let offset = 0;
+  for (const chunk of chunks) {
+    bytes.set(chunk, offset);
+    offset += chunk.length;
+  }
+  return bytes;
 }
