@@ -6,7 +6,6 @@ where the marks were. Source: docs/guides/documents.md#atomic-values.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
@@ -54,8 +53,12 @@ def with_atomic_paths(members: dict[str, Any]) -> dict[str, Any]:
     """Returns an operation whose member `atomic` lists the marks of its document or patch."""
     written = members.get("document", members.get("patch"))
     check_unmarked(written)
+    paths: list[list[str]] = []
     try:
-        paths = list(_in_parts(written) if isinstance(written, list) else _in_value([], written))
+        if isinstance(written, list):
+            _add_marks_of_parts(written, paths)
+        else:
+            _add_marks([], written, paths)
     except RecursionError as error:
         raise ShoalError("value", "the value is nested too deeply") from error
 
@@ -64,17 +67,21 @@ def with_atomic_paths(members: dict[str, Any]) -> dict[str, Any]:
     return {**members, "atomic": [*members.get("atomic", []), *paths]}
 
 
-def _in_parts(parts: list[Any]) -> Iterator[list[str]]:
+def _add_marks_of_parts(parts: list[Any], paths: list[list[str]]) -> None:
     for part in parts:
         # The node refuses a part of another shape.
         if isinstance(part, dict):
-            yield from _in_value(part.get("path", []), part.get("put"))
+            _add_marks(part.get("path", []), part.get("put"), paths)
 
 
-def _in_value(path: list[str], value: Any) -> Iterator[list[str]]:
-    if isinstance(without_idle_marks(value), Atomic):
-        yield path
-    elif isinstance(value, dict):
+def _add_marks(path: list[str], value: Any, paths: list[list[str]]) -> None:
+    """Adds the path of each mark in the value at `path` to `paths`."""
+    if isinstance(value, dict):
         for name, inner in value.items():
-            if isinstance(inner, (dict, Atomic)):
-                yield from _in_value([*path, name], inner)
+            if isinstance(inner, _MAY_HAVE_MARKS):
+                _add_marks([*path, name], inner, paths)
+    elif isinstance(without_idle_marks(value), Atomic):
+        paths.append(path)
+
+
+_MAY_HAVE_MARKS = (dict, Atomic)

@@ -60,6 +60,7 @@ def send_batch(
             body=encode_json(sent),
             repeat=repeat,
             first_address=sent[0]["at"],
+            item_addresses=[paths[at] for at in positions],
         )
         # An area that is down leaves time for the others.
         until = (now := time.monotonic()) + (deadline - now) / (len(distinct) - done_count)

@@ -9,6 +9,7 @@ import secrets
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
+from operator import is_
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 from urllib.parse import quote
 
@@ -25,6 +26,9 @@ Json = dict[str, Any]
 #: Begins a text that stands for a number while `json` handles it. It is random, so no value can
 #: imitate it.
 _MARK = secrets.token_hex(16)
+_MARKED = re.compile(f'"{_MARK}(.+?)"')
+#: The types that `json` writes faithfully, or refuses.
+_SCALARS = frozenset({str, int, float, bool, type(None)})
 #: An address that needs no percent-encoding.
 _PLAIN_ADDRESS = re.compile(r"[A-Za-z0-9_~-]+(/[A-Za-z0-9_~-]+)*")
 
@@ -398,26 +402,36 @@ def each(documents: object, read: Callable[[Json], T]) -> list[T]:
 def encode_json(value: Any) -> bytes:
     """Returns a value as JSON. Raises `value` if it has no such form."""
     try:
-        text = json.dumps(
-            _checked(value), ensure_ascii=False, allow_nan=False, separators=(",", ":")
-        )
+        checked = _checked(value)
+        text = _ENCODER.encode(checked)
+        if checked is not value:
+            text = _MARKED.sub(r"\1", text)
         # A lone surrogate has no UTF-8, and its escape is the same in Python and JSON.
-        return re.sub(f'"{_MARK}(.+?)"', r"\1", text).encode(errors="backslashreplace")
+        return text.encode(errors="backslashreplace")
     except (TypeError, ValueError, RecursionError) as error:
         raise ShoalError("value", f"the value is not JSON: {error}") from error
 
 
 def _checked(value: Any) -> Any:
     """Refuses the keys that `json` would turn into texts, marks the numbers that it would round,
-    and unwraps atomic values.
+    and unwraps atomic values. Only the dicts and lists around such a change are copied.
     """
     if isinstance(value, dict):
-        for name in value:
+        fields = value
+        for name, inner in value.items():
             if not isinstance(name, str):
                 raise TypeError(f"the key {name!r} is not a str")
-        return dict(zip(value, map(_checked, value.values())))
+            if type(inner) not in _SCALARS and (checked := _checked(inner)) is not inner:
+                if fields is value:
+                    fields = dict(value)
+                fields[name] = checked
+        return fields
     if isinstance(value, (list, tuple)):
-        return list(map(_checked, value))
+        for inner in value:
+            if type(inner) not in _SCALARS:
+                elements = list(map(_checked, value))
+                return value if all(map(is_, elements, value)) else elements
+        return value
     if isinstance(value, Atomic):
         return _checked(value.value)
     return _MARK + value.digits if isinstance(value, _Rounded) else value
@@ -436,7 +450,13 @@ def decode_json(text: str | bytes | bytearray) -> Any:
     """Parses a response that contains values. An integer that is too large for Python's `int`
     becomes a `Decimal`.
     """
-    return _DECODER.decode(text if isinstance(text, str) else text.decode())
+    if not isinstance(text, str):
+        text = text.decode()
+    try:
+        return _DECODER.decode(text)
+    except ValueError:
+        # `int` may have refused a number. Any other error comes again.
+        return _LONG_INTEGER_DECODER.decode(text)
 
 
 class _Rounded(float):
@@ -464,4 +484,9 @@ def _integer(digits: str) -> int | Decimal:
         return Decimal(digits)
 
 
-_DECODER = json.JSONDecoder(parse_int=_integer, parse_float=_fraction)
+# `_checked` has met a value that contains itself before the encoder would.
+_ENCODER = json.JSONEncoder(
+    ensure_ascii=False, check_circular=False, allow_nan=False, separators=(",", ":")
+)
+_DECODER = json.JSONDecoder(parse_float=_fraction)
+_LONG_INTEGER_DECODER = json.JSONDecoder(parse_int=_integer, parse_float=_fraction)

@@ -258,8 +258,8 @@ class Cluster:
         request = attempt.request
         if request.path == "batch":
             if request.is_write or self.regions.are_named:
-                for item, result in zip(decode_json(request.body), document, strict=True):
-                    self._note_result(attempt, item["at"], result, region)
+                for address, result in zip(request.item_addresses, document, strict=True):
+                    self._note_result(attempt, address, result, region)
         elif request.is_for_settings and request.is_write:
             # Other nodes learn of a changed keyspace or index only a little later.
             self.balancer.stick(request.sticky_name, attempt.node)

@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from .._calls import Call
-from .._data import Json, decode_json, encode_json
+from .._data import Json, encode_json
 from .._errors import ShoalError
 from .._regions import REPAIRED_KEYS_MAX
 from .failure import Failure, error_of, is_retryable
@@ -42,10 +42,9 @@ def incomplete_keyspaces(cluster: Cluster, request: Request, node: Node) -> set[
         return set()
 
     keyspaces = cluster.regions.incomplete_in(cluster.regions.serving(node))
-    if keyspaces and request.path == "batch":
-        addresses = [item["at"] for item in decode_json(request.body)]
-    else:
-        addresses = [request.address]
+    if not keyspaces:
+        return set()
+    addresses = request.item_addresses or [request.address]
     return keyspaces & {address.split("/")[0] for address in addresses}
 
 
@@ -105,6 +104,7 @@ def repair_in_region(
             "batch",
             {"level": "local"},
             body=body,
+            item_addresses=[at for at, _ in sent],
             needs_new_connection=scan.needs_new_connection,
         )
         errors = yield from cluster.attempt(batch, node, seconds, _errors_of, deadline)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 from urllib.parse import quote
@@ -38,6 +39,8 @@ class Request:
     is_for_write: bool = False
     #: The address that chooses the region of a batch, a transaction or a listing of collections.
     first_address: str = ""
+    #: The address of each item of a batch.
+    item_addresses: Sequence[str] = ()
     #: Whether the JSON of the response gets its header `Date` as the member `date`.
     wants_date: bool = False
     #: Whether it is short, and harmless if two nodes get it at once.
