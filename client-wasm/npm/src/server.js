@@ -27,12 +27,12 @@ import {
   withDigitsOf,
 } from './server/data.js';
 import { Keys } from './server/keys.js';
+import { copyIfOrdinary, encode } from './server/ordinary.js';
 import { OwnWrites } from './server/own-writes.js';
 import { Queries } from './server/queries.js';
 import { checkStream } from './server/sizes.js';
 import { ServerTransport } from './server/transport.js';
 import { watch } from './server/watch.js';
-import { stringify } from './values/json.js';
 
 export { Operation, ShoalError };
 export { UnknownOutcome } from './http/call.js';
@@ -340,7 +340,7 @@ function post(at, members, options, unchanged) {
     method: 'POST',
     parameters: parametersOf(options),
     headers,
-    body: stringify(members),
+    body: encode(members),
   };
 }
 
@@ -390,4 +390,5 @@ const keepingExpiry = (options) =>
     ? { ...options, expiresAt: options.after?.expiresAt }
     : options;
 // All attempts must send the value as it was at the call.
-const valueOf = (value) => (value instanceof Uint8Array ? new Uint8Array(value) : copyOf(value));
+const valueOf = (value) =>
+  value instanceof Uint8Array ? new Uint8Array(value) : (copyIfOrdinary(value) ?? copyOf(value));

@@ -13,8 +13,13 @@ import { copyMarks } from '../values/atomic.js';
 import { memberAt, withDigits } from '../values/digits.js';
 import { binary, isFields, parseExact, stringify } from '../values/json.js';
 import { exactValues } from '../values/terms.js';
+import { copyIfOrdinary } from './ordinary.js';
+
+// An address that needs no percent-encoding.
+const PLAIN_ADDRESS = /^[\w~-]+(\/[\w~-]+)*$/;
 
 export function atOf(address) {
+  if (typeof address === 'string' && PLAIN_ADDRESS.test(address)) return address;
   const at = encodeAddress(address);
   // An empty key would name its collection.
   if (at.split('/').includes(''))
@@ -30,6 +35,9 @@ export class Operation {
   constructor(document) {
     if (!isFields(document)) throw new ShoalError('value', 'an operation must be a plain object');
     checkConditions(document);
+    this.document = copyIfOrdinary(document);
+    if (this.document) return;
+
     this.document = copyOf(withAtomicPaths(document));
     // A put can become a part of a patch, which needs its marks.
     copyMarks(document.put, this.document.put);

@@ -15,10 +15,10 @@ import { ShoalError } from '../errors.js';
 import { admissionOf } from '../http/admission.js';
 import { UnknownOutcome } from '../http/call.js';
 import { errorOf, having, keyspaceOf } from '../http/transport.js';
-import { stringify } from '../values/json.js';
 import { exactValues } from '../values/terms.js';
 import { decodeName, encodeName, entryOf, inPath, writtenOf } from './data.js';
 import { Numbering } from './numbering.js';
+import { encode } from './ordinary.js';
 
 // The refusals of a region that has stored nothing. A batch that gets no other results moves to the
 // next one.
@@ -45,9 +45,10 @@ export class Keys {
   // write has no `guard`, and may do without the `context` of that latest write.
   read(at, call, options) {
     const { parameters, convert = entryOf, canFallBack } = options;
-    const { context = this.own.contextOf(at), guard = this.own.guard } = options;
+    const { own } = this;
+    const { context = own.contextOf(at), guard = own.isEmpty ? null : own.guard } = options;
     const read = (body, headers) => {
-      if (!parameters.r) this.own.fetched(at, context, headers.get('shoal-region'));
+      if (!parameters.r) own.fetched(at, context, headers.get('shoal-region'));
       // The problem of an absent key has the context only in a batch.
       body.context ??= headers.get('shoal-context') ?? undefined;
       return convert(body, exactValues.get(body));
@@ -217,7 +218,7 @@ export class Keys {
         method: 'POST',
         path: 'batch',
         parameters,
-        body: stringify(items),
+        body: encode(items),
         keyspaces,
         addresses: items.map(({ at }) => at),
         repeat,

@@ -22,6 +22,11 @@ export class OwnWrites {
   // The newest forgotten write for each `keyspace` and set of `regions`.
   #forgotten = new Map();
 
+  // Whether a read that begins now needs no `guard`.
+  get isEmpty() {
+    return this.#writes.size === 0 && this.#forgotten.size === 0;
+  }
+
   // Remembers an acknowledgement, and forgets a context that is lost. A write that fallback nodes
   // hold is left out, because no read asks those.
   note(at, { code, fallbacks, context }, region) {
