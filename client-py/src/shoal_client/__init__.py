@@ -10,7 +10,7 @@ from ._async_client import AsyncClient
 from ._atomic import Atomic, atomic
 from ._client import Client
 from ._data import Address, Change, CollectionSize, Content, Entry, Keyspace, Operation, Written
-from ._documents import Document, Index, Projection
+from ._documents import Document, DocumentChange, Index, Projection
 from ._errors import PendingWrite, ShoalError, UnknownOutcome
 from ._files import AsyncFiles, FileInfo, Files
 from ._lease import Lease
@@ -31,6 +31,7 @@ __all__ = [
     "CollectionSize",
     "Content",
     "Document",
+    "DocumentChange",
     "Entry",
     "FileInfo",
     "Files",

@@ -12,7 +12,7 @@ import os
 import threading
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -35,6 +35,7 @@ from ._calls import (
 )
 from ._cluster.cluster import Cluster
 from ._data import Address, Change
+from ._documents import DocumentChange
 from ._files import AsyncFiles
 from ._http.awaiting import AsyncTransport
 from ._http.connection import Pool
@@ -45,7 +46,7 @@ from ._locks import Locks, Ticket
 from ._methods import Methods
 from ._sender import Sender
 from ._transaction import AsyncTransaction, transact
-from ._watch import SILENCE_SECONDS, Watch
+from ._watch import SILENCE_SECONDS, AnyChange, Watch
 
 T = TypeVar("T")
 
@@ -126,24 +127,28 @@ class AsyncClient(Methods):
         initial: bool = True,
     ) -> AsyncGenerator[Change, None]:
         """The same as `Client.watch`, for `async for`."""
-        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position, below, initial)
-        await self._run(self._cluster.locator.locate(watch.address, self._cluster.deadline()))
-        while True:
-            transport = self._state().sender.transport
-            exchange = watch.next_exchange()
-            try:
-                transport.begin(exchange)
-                while exchange.outcome is None:
-                    try:
-                        await asyncio.wait_for(transport.wait(exchange), SILENCE_SECONDS)
-                    except asyncio.TimeoutError:
-                        break
-                    for change in watch.read(exchange.take_chunks()):
-                        yield change
-                pause = watch.pause_after(exchange)
-            finally:
-                exchange.abandon()
-            await asyncio.sleep(pause)
+        watch = Watch(
+            self._cluster, Change, address, position=position, below=below, initial=initial
+        )
+        async with aclosing(self._follow(watch)) as changes:
+            async for change in changes:
+                yield change
+
+    async def watch_documents(
+        self,
+        address: Address | str,
+        *,
+        position: str | None = None,
+        below: bool = False,
+        initial: bool = True,
+    ) -> AsyncGenerator[DocumentChange, None]:
+        """The same as `Client.watch_documents`, for `async for`."""
+        watch = Watch(
+            self._cluster, DocumentChange, address, position=position, below=below, initial=initial
+        )
+        async with aclosing(self._follow(watch)) as changes:
+            async for change in changes:
+                yield change
 
     @asynccontextmanager
     async def lock(
@@ -208,6 +213,25 @@ class AsyncClient(Methods):
             if lease.fence:
                 await asyncio.wait([keeper])
         lease._check()
+
+    async def _follow(self, watch: Watch[AnyChange]) -> AsyncGenerator[AnyChange, None]:
+        await self._run(self._cluster.locator.locate(watch.address, self._cluster.deadline()))
+        while True:
+            transport = self._state().sender.transport
+            exchange = watch.next_exchange()
+            try:
+                transport.begin(exchange)
+                while exchange.outcome is None:
+                    try:
+                        await asyncio.wait_for(transport.wait(exchange), SILENCE_SECONDS)
+                    except asyncio.TimeoutError:
+                        break
+                    for change in watch.read(exchange.take_chunks()):
+                        yield change
+                pause = watch.pause_after(exchange)
+            finally:
+                exchange.abandon()
+            await asyncio.sleep(pause)
 
     def _open(self) -> None:
         self._pid = os.getpid()

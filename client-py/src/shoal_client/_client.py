@@ -18,6 +18,7 @@ from ._admission import AdmissionTicket, leave_places
 from ._calls import Admit, Await, Call, Join, LeavePlace, Lock, Sleep, Step, Wait, WaitForTurn
 from ._cluster.cluster import Cluster
 from ._data import Address, Change
+from ._documents import DocumentChange
 from ._errors import ShoalError
 from ._files import Files
 from ._http.blocking import BlockingTransport
@@ -28,7 +29,7 @@ from ._local_turns import TurnTicket
 from ._locks import Locks, Ticket
 from ._methods import Methods
 from ._transaction import Transaction, transact
-from ._watch import SILENCE_SECONDS, Watch
+from ._watch import SILENCE_SECONDS, AnyChange, Watch
 
 T = TypeVar("T")
 
@@ -114,22 +115,26 @@ class Client(Methods):
 
         `position=None` begins a new watch.
         """
-        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position, below, initial)
-        self._run(self._cluster.locator.locate(watch.address, self._cluster.deadline()))
-        while True:
-            self._follow_fork()
-            exchange = watch.next_exchange()
-            try:
-                self._transport.begin(exchange)
-                while exchange.outcome is None:
-                    self._transport.wait([exchange], time.monotonic() + SILENCE_SECONDS)
-                    if not exchange.has_news:
-                        break
-                    yield from watch.read(exchange.take_chunks())
-                pause = watch.pause_after(exchange)
-            finally:
-                exchange.abandon()
-            time.sleep(pause)
+        watch = Watch(
+            self._cluster, Change, address, position=position, below=below, initial=initial
+        )
+        yield from self._follow(watch)
+
+    def watch_documents(
+        self,
+        address: Address | str,
+        *,
+        position: str | None = None,
+        below: bool = False,
+        initial: bool = True,
+    ) -> Generator[DocumentChange, None, None]:
+        """The same as `watch`, with the content as plain JSON, as `get_document` returns it. Both
+        take each other's positions.
+        """
+        watch = Watch(
+            self._cluster, DocumentChange, address, position=position, below=below, initial=initial
+        )
+        yield from self._follow(watch)
 
     @contextmanager
     def lock(
@@ -187,6 +192,23 @@ class Client(Methods):
                 with suppress(queue.Empty):
                     released.get(timeout=self._cluster.timeout)
         lease._check()
+
+    def _follow(self, watch: Watch[AnyChange]) -> Generator[AnyChange, None, None]:
+        self._run(self._cluster.locator.locate(watch.address, self._cluster.deadline()))
+        while True:
+            self._follow_fork()
+            exchange = watch.next_exchange()
+            try:
+                self._transport.begin(exchange)
+                while exchange.outcome is None:
+                    self._transport.wait([exchange], time.monotonic() + SILENCE_SECONDS)
+                    if not exchange.has_news:
+                        break
+                    yield from watch.read(exchange.take_chunks())
+                pause = watch.pause_after(exchange)
+            finally:
+                exchange.abandon()
+            time.sleep(pause)
 
     def _open(self) -> None:
         self._transport = BlockingTransport(self._dialer)

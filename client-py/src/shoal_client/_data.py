@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Element = str | int | bytes
 Json = dict[str, Any]
+ChangeKind = Literal["changed", "deleted", "caught_up", "restarted", "progress"]
 
 #: Begins a text that stands for a number while `json` handles it. It is random, so no value can
 #: imitate it.
@@ -327,12 +328,17 @@ class Change:
     follows. `progress` only brings a newer `position`.
     """
 
-    kind: Literal["changed", "deleted", "caught_up", "restarted", "progress"]
+    kind: ChangeKind
     #: Absent, except after `changed`. It names the key after `deleted`, too.
     entry: Entry
     #: Where `watch` can continue once the work for this event and all earlier ones is done. That of
     #: a keyspace is some kilobytes long.
     position: str = field(repr=False)
+
+    @staticmethod
+    def of(kind: ChangeKind, record: Json, position: str) -> Change:
+        """Reads an event."""
+        return Change(kind, Entry.of(record), position)
 
 
 @dataclass(frozen=True)

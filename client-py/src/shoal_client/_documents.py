@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ._atomic import check_unmarked, without_idle_marks
-from ._data import Json, Operation, decode_name
+from ._data import ChangeKind, Json, Operation, decode_name
 from ._errors import ShoalError
 
 
@@ -50,6 +50,32 @@ class Document:
             row.get("version"),
             row.get("lifetime"),
         )
+
+    @staticmethod
+    def of_response(row: Json) -> Document | None:
+        """Reads a row, or the problem `not_found`."""
+        return None if row.get("code") == "not_found" else Document.of(row)
+
+
+@dataclass(frozen=True)
+class DocumentChange:
+    """An event of `watch_documents`. `kind` and `position` are those of a `Change`."""
+
+    kind: ChangeKind
+    #: The names of the key, after `changed` and `deleted`. They are the same as in a `Document`.
+    collection: str | bytes | None
+    key: str | bytes | None
+    #: `None`, except after `changed`.
+    document: Document | None
+    position: str = field(repr=False)
+
+    @staticmethod
+    def of(kind: ChangeKind, row: Json, position: str) -> DocumentChange:
+        """Reads an event."""
+        collection = decode_name(row.get("collection"))
+        key = decode_name(row.get("key"))
+        document = Document.of(row) if kind == "changed" else None
+        return DocumentChange(kind, collection, key, document, position)
 
 
 @dataclass(frozen=True)

@@ -41,6 +41,7 @@ from ._transaction import ActionResult, entry_of, gets_of, perform
 
 Conflict = Literal["siblings", "lww", "delete_wins"]
 Quorum = Literal["strict", "sloppy"]
+T = TypeVar("T")
 Read = TypeVar("Read", bound=Entry | Document)
 
 #: Longest pause before `update` reads a consistent key again.
@@ -74,13 +75,18 @@ class Methods(Queries, Groups):
         self, address: Address | str, *, r: int | None = None, level: Level | None = None
     ) -> Call[Document | None]:
         """Reads a key as plain JSON; `None` if it is absent."""
-
-        def read(row: Json) -> Document | None:
-            return None if row.get("code") == "not_found" else Document.of(row)
-
         deadline = yield from self._begin_read(address)
         request = self._get(address, {"as": "document", "r": r, "level": level})
-        return (yield from self._cluster.request(request, deadline, read))
+        return (yield from self._cluster.request(request, deadline, Document.of_response))
+
+    @method
+    def get_documents(
+        self, addresses: Sequence[Address | str], *, level: Level | None = None
+    ) -> Call[list[Document | ShoalError | None]]:
+        """Reads up to 1,000 keys as plain JSON, with one request. Returns for each a document,
+        `None` if it is absent, or an error.
+        """
+        return self._get_batch(addresses, {"as": "document", "level": level}, Document.of_response)
 
     @method
     def put_document(
@@ -408,18 +414,7 @@ class Methods(Queries, Groups):
         self, addresses: Sequence[Address | str], *, level: Level | None = None
     ) -> Call[list[Entry | ShoalError]]:
         """Reads up to 1,000 keys with one request. Returns an entry or an error for each."""
-        check_addresses(addresses)
-        items = [
-            {"at": at, "get": True, **self._cluster.regions.own_write(at, "context")}
-            for at in map(Address.path_of, addresses)
-        ]
-        return send_batch(
-            self._cluster,
-            items,
-            "reads",
-            lambda one: Entry.of_response(one.get("record", one)),
-            {"level": level},
-        )
+        return self._get_batch(addresses, {"level": level}, Entry.of_response)
 
     @method
     def apply_many(
@@ -735,6 +730,21 @@ class Methods(Queries, Groups):
             parameters,
             self._cluster.regions.own_write(path, "Shoal-Context"),
             may_hedge=True,
+        )
+
+    def _get_batch(
+        self, addresses: Sequence[Address | str], parameters: Json, read: Callable[[Json], T]
+    ) -> Call[list[T | ShoalError]]:
+        """Reads many keys, including this client's latest writes. `read` gets each row, or the
+        problem `not_found`.
+        """
+        check_addresses(addresses)
+        items = [
+            {"at": at, "get": True, **self._cluster.regions.own_write(at, "context")}
+            for at in map(Address.path_of, addresses)
+        ]
+        return send_batch(
+            self._cluster, items, "reads", lambda one: read(one.get("record", one)), parameters
         )
 
     def _change_keyspace(self, verb: str, name: str, body: bytes) -> Call[None]:

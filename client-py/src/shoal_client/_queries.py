@@ -49,6 +49,8 @@ class Queries:
 
         `limit=None` yields all entries, and `cursor=None` begins at the start. The last page has
         the cursor `None`, so a loop over pages must stop there.
+
+        `find` without `where` yields the same keys as plain JSON, which is faster.
         """
         request = scanning(
             address, below, level=level, reverse=reverse, **key_range(prefix, from_, to)

@@ -2,7 +2,7 @@
 
 import re
 import time
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from ._cluster.attempt import Attempt
 from ._cluster.cluster import Cluster
@@ -10,10 +10,13 @@ from ._cluster.failure import MALFORMED, Failure
 from ._cluster.node import Node
 from ._cluster.request import Request
 from ._cluster.retries import backoff, may_go_on
-from ._data import Change, Entry, decode_json
+from ._data import Address, Change, decode_json
+from ._documents import DocumentChange
 from ._errors import ShoalError
 from ._http.exchange import Exchange
 from ._http.messages import HttpResponse, TransportError
+
+AnyChange = TypeVar("AnyChange", Change, DocumentChange)
 
 CONTENT_TYPE = "text/event-stream"
 #: A node sends something every three seconds, so a longer silence means that the node is lost.
@@ -22,22 +25,34 @@ SILENCE_SECONDS = 10
 PROVEN_SECONDS = 40
 
 
-class Watch:
+class Watch(Generic[AnyChange]):
     """Reads server-sent events, and continues after the last one at any node."""
 
     def __init__(
-        self, cluster: Cluster, path: str, position: str | None, below: bool, initial: bool
+        self,
+        cluster: Cluster,
+        change_type: type[AnyChange],
+        address: Address | str,
+        *,
+        position: str | None,
+        below: bool,
+        initial: bool,
     ) -> None:
+        self.address = f"{Address.path_of(address)}/"
         if position is not None and not (
             isinstance(position, str) and re.fullmatch(r"[!-~]*", position.strip())
         ):
             raise ShoalError("config", "invalid position: it must be the `position` of a change")
         self.cluster = cluster
-        self.path = path
+        self.change_type: type[AnyChange] = change_type
+        self.path = f"data/{self.address}"
         #: The node of the current stream. The watch stays there while that works.
         self.node: Node | None = None
-        self.parameters = {"below": below or None, "initial": None if initial else False}
-        self.address = path.removeprefix("data/")
+        self.parameters = {
+            "below": below or None,
+            "initial": None if initial else False,
+            "as": "document" if change_type is DocumentChange else None,
+        }
         #: The nodes whose streams have failed since one has worked.
         self.failed: list[Node] = []
         self.position = (position or "").strip()
@@ -65,7 +80,7 @@ class Watch:
         attempt = Attempt(request, self.node, SILENCE_SECONDS)
         return Exchange(self.cluster.http_request(attempt), CONTENT_TYPE)
 
-    def read(self, chunk: bytes) -> list[Change]:
+    def read(self, chunk: bytes) -> list[AnyChange]:
         """Returns the changes that end in these bytes. Only a line feed ends a line; other line
         breaks can be in values.
         """
@@ -110,7 +125,7 @@ class Watch:
             raise failure.error
         return max(backoff(failures_count, nodes_count), failure.pause_seconds)
 
-    def _changes(self, chunk: bytes) -> list[Change]:
+    def _changes(self, chunk: bytes) -> list[AnyChange]:
         if not chunk:
             return []
         self.opened_at = self.opened_at or time.monotonic()
@@ -129,7 +144,7 @@ class Watch:
                 self.has_delivered = True
         return changes
 
-    def _end_event(self) -> Change | None:
+    def _end_event(self) -> AnyChange | None:
         event = self.event
         self.event = {}
         if "id" in event:
@@ -140,7 +155,7 @@ class Watch:
         if event.get("event") == "error":
             self.reported = Failure.of_problem(decode_json(event["data"]))
         elif "event" in event:
-            return Change(event["event"], Entry.of(decode_json(event["data"])), self.position)
+            return self.change_type.of(event["event"], decode_json(event["data"]), self.position)
         return None
 
     def _failure_of(self, exchange: Exchange) -> Failure:

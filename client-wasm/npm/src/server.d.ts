@@ -133,6 +133,14 @@ export class Client implements AsyncDisposable {
   /** Reads a key as plain JSON; `null` if it is absent. */
   getDocument<T = unknown>(address: Address, options?: ReadOptions): Promise<Document<T> | null>;
   /**
+   * Reads up to 1,000 keys as plain JSON, with one request. Returns for each a document, `null` if
+   * it is absent, or an error.
+   */
+  getDocuments<T = unknown>(
+    addresses: readonly Address[],
+    options?: LevelOptions,
+  ): Promise<(Document<T> | ShoalError | null)[]>;
+  /**
    * Writes a whole document of up to 256 fields. With `after`, the additions that this read has
    * not seen still count. Objects merge with concurrent writes, unless they are `atomic`.
    */
@@ -312,6 +320,14 @@ export class Client implements AsyncDisposable {
     address: Address,
     options?: CallOptions & { position?: string | null; below?: boolean; initial?: boolean },
   ): AsyncGenerator<Change<T>, void>;
+  /**
+   * The same as `watch`, with the content as plain JSON, as `getDocument` returns it. Both take
+   * each other's positions.
+   */
+  watchDocuments<T = unknown>(
+    address: Address,
+    options?: CallOptions & { position?: string | null; below?: boolean; initial?: boolean },
+  ): AsyncGenerator<DocumentChange<T>, void>;
   /** Returns the files that are stored in a collection. */
   files(path: string | readonly string[]): Files;
 
@@ -574,6 +590,18 @@ export interface Change<T = unknown> {
    */
   readonly position: string;
 }
+
+/** An event of `watchDocuments`. `kind` and `position` are those of a `Change`. */
+export type DocumentChange<T = unknown> = { readonly position: string } & (
+  | (Names & { readonly kind: 'changed'; readonly document: Document<T> })
+  | (Names & { readonly kind: 'deleted'; readonly document: null })
+  | {
+      readonly kind: 'caught_up' | 'restarted' | 'progress';
+      readonly collection: null;
+      readonly key: null;
+      readonly document: null;
+    }
+);
 
 export interface Page<R> {
   /**

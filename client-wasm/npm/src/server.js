@@ -84,6 +84,10 @@ export class Client extends Queries {
     });
   }
 
+  async getDocuments(addresses, options) {
+    return this.#getBatch(addresses, options, 'document');
+  }
+
   async putDocument(address, value, options) {
     return this.#change(
       address,
@@ -168,14 +172,7 @@ export class Client extends Queries {
   }
 
   async getMany(addresses, options) {
-    const items = listOf(addresses)
-      .map(atOf)
-      .map((at) => ({ at, get: true, context: this.#keys.own.contextOf(at) }));
-    return this.#keys.batch(
-      items,
-      parametersOf(only(options, 'level')),
-      this.#transport.begin(options),
-    );
+    return this.#getBatch(addresses, options);
   }
 
   async applyMany(operations, options) {
@@ -266,8 +263,22 @@ export class Client extends Queries {
     yield* watch(this.#transport, atOf(address), only(options, 'position below initial'));
   }
 
+  async *watchDocuments(address, options) {
+    const checked = only(options, 'position below initial');
+    yield* watch(this.#transport, atOf(address), { ...checked, as: 'document' });
+  }
+
   files(path) {
     return new Files(this.#transport, path, this.#keys.own, checkStream);
+  }
+
+  // Reads many keys, including this client's latest writes.
+  #getBatch(addresses, options, as) {
+    const items = listOf(addresses)
+      .map(atOf)
+      .map((at) => ({ at, get: true, context: this.#keys.own.contextOf(at) }));
+    const { level } = only(options, 'level');
+    return this.#keys.batch(items, { as, level }, this.#transport.begin(options));
   }
 
   #sender(options) {

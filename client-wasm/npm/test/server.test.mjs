@@ -217,6 +217,27 @@ test('a write after a read keeps all digits', async (t) => {
   );
 });
 
+test('a write after a batch or a watch of documents keeps all digits', async (t) => {
+  const shoal = connect(t);
+  const at = 'docs/moreDigits/a';
+  const url = `${cluster.url()}/v1/data/${at}?as=document`;
+  const headers = { authorization: `Bearer ${token}`, 'content-type': 'application/json' };
+  await fetch(url, { method: 'PUT', headers, body: '{"rate":0.12345678901234567891}' });
+  const writeBack = async (read, step) => {
+    await shoal.putDocument(at, { ...read.value, step }, { after: read });
+    const stored = await (await fetch(url, { headers })).text();
+    assert.ok(stored.includes(`{"rate":0.12345678901234567891,"step":${step}}`), stored);
+  };
+
+  const [, read] = await shoal.getDocuments(['docs/moreDigits/none', at]);
+  await writeBack(read, 1);
+
+  const changes = shoal.watchDocuments('docs/moreDigits');
+  const { value: change } = await changes.next();
+  await changes.return();
+  await writeBack(change.document, 2);
+});
+
 test('a signed token has its grants, and a wrong one ends a watch', async (t) => {
   const key = new SigningKey(
     await cluster.run(['signing-key', 'create', 'shop', '--grant', 'write:app/user']),

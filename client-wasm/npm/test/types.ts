@@ -45,6 +45,13 @@ export async function service(): Promise<void> {
   await shoal.transaction((tx) =>
     tx.patch<Thread>('core/threads/a', { votes: { ada: Operation.counterAdd(1) } }),
   );
+  for (const read of await shoal.getDocuments<Note>(['docs/notes/a', ['docs', 'notes', 'b']]))
+    if (read && !(read instanceof Error)) read.value.title.trim();
+  for await (const change of shoal.watchDocuments<Note>('docs/notes')) {
+    if (change.kind === 'changed') change.document.value.title.trim();
+    // @ts-expect-error other changes have no document
+    else change.document.value.title.trim();
+  }
   // @ts-expect-error no such field
   shoal.find<Thread>('docs/threads', { where: { 'replies.note.titel': 'a' } });
   // @ts-expect-error nor in a branch

@@ -211,6 +211,13 @@ export function documentOf(row, exact) {
   return document;
 }
 
+// The members of a change, from the data of its event: in `watch`, and in `watchDocuments`.
+export const entryChangeOf = (kind, record, exact) => ({ entry: new Entry(record, exact) });
+export const documentChangeOf = (kind, row, exact) => ({
+  ...namesOf(row),
+  document: kind === 'changed' ? documentOf(row, exact) : null,
+});
+
 export const projectionOf = (row) => ({ ...namesOf(row), fields: row.fields });
 
 // Reads an acknowledgement. That of a consistent keyspace stands for a majority of its replicas.

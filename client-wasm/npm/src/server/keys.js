@@ -16,7 +16,7 @@ import { admissionOf } from '../http/admission.js';
 import { UnknownOutcome } from '../http/call.js';
 import { errorOf, having, keyspaceOf } from '../http/transport.js';
 import { exactValues } from '../values/terms.js';
-import { decodeName, encodeName, entryOf, inPath, writtenOf } from './data.js';
+import { decodeName, documentOf, encodeName, entryOf, inPath, writtenOf } from './data.js';
 import { Numbering } from './numbering.js';
 import { encode } from './ordinary.js';
 
@@ -197,6 +197,7 @@ export class Keys {
   }
 
   #sendBatch(items, parameters, call) {
+    const convert = parameters.as === 'document' ? documentOf : entryOf;
     const read = (results, headers, node) => {
       const region = headers.get('shoal-region');
       if (region && results.every(({ code }) => UNSERVED.includes(code))) throw errorOf(results[0]);
@@ -206,7 +207,7 @@ export class Keys {
         if (one.code && !(get && one.code === 'not_found')) return errorOf(one);
         if (!get) this.#stayIfWeak(at, one, node);
         return get
-          ? entryOf(one.record ?? one, exactValues.get(results)?.[index].record)
+          ? convert(one.record ?? one, exactValues.get(results)?.[index].record)
           : writtenOf(one, this.#transport.settings.get(keyspaceOf(at))?.n);
       });
     };

@@ -18,7 +18,7 @@ import {
 import { parseWithDigits } from '../values/digits.js';
 import { isText } from '../values/json.js';
 import { exactValues } from '../values/terms.js';
-import { Entry, inPath } from './data.js';
+import { documentChangeOf, entryChangeOf, inPath } from './data.js';
 import { Lines } from './lines.js';
 
 // A node sends something every three seconds, so a longer silence means that the node is lost.
@@ -26,14 +26,15 @@ const SILENCE_MS = 10_000;
 // A node that cannot serve a stream says so within this time. So an older stream has worked.
 const PROVEN_MS = 40_000;
 
-export async function* watch(transport, at, { position, below, initial, signal, timeoutMs }) {
+// With `as: 'document'`, the changes have documents in the place of entries.
+export async function* watch(transport, at, { position, below, initial, as, signal, timeoutMs }) {
   position ??= '';
   if (!isText(position) || /[^!-~]/.test(position.trim()))
     throw new ShoalError('config', 'invalid position: it must be the `position` of a change');
   const { ms } = transport.begin({ signal, timeoutMs });
   const request = {
     path: `data/${inPath(at)}/`,
-    parameters: { below: below || null, initial: initial ? null : initial },
+    parameters: { below: below || null, initial: initial ? null : initial, as },
     keyspaces: [keyspaceOf(at)],
   };
 
@@ -58,7 +59,7 @@ async function* follow(transport, request, position, begin) {
   let retryTime;
   for (;;) {
     const node = route.choose(failed);
-    const stream = new Stream(position);
+    const stream = new Stream(position, request.parameters.as ? documentChangeOf : entryChangeOf);
     let error;
     try {
       yield* stream.changes(transport, urlOf(node, request), begin());
@@ -100,9 +101,11 @@ class Stream {
   ageMs = 0;
   // The fields of the event that has not ended yet.
   #fields = {};
+  #changeOf;
 
-  constructor(position) {
+  constructor(position, changeOf) {
     this.position = position;
+    this.#changeOf = changeOf;
   }
 
   async *changes(transport, url, call) {
@@ -161,7 +164,7 @@ class Stream {
       const { event, data } = this.#fields;
       const position = positionAfter(this.position, this.#fields);
       this.#fields = {};
-      if (event) yield { kind: event, entry: entryIn(event, data), position };
+      if (event) yield { kind: event, ...contentOf(event, data, this.#changeOf), position };
       this.position = position;
     }
   }
@@ -179,11 +182,11 @@ function positionAfter(previous, { id, position }) {
   return previous.slice(0, Number(keptCount)) + appended;
 }
 
-function entryIn(event, data) {
+function contentOf(event, data, changeOf) {
   try {
     const record = parseWithDigits(data);
     if (event === 'error') throw errorOf(record);
-    return new Entry(record, exactValues.get(record));
+    return changeOf(event, record, exactValues.get(record));
   } catch (error) {
     throw error instanceof ShoalError
       ? error
