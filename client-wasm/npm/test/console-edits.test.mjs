@@ -156,6 +156,7 @@ test('an edit, a delete or a creation does not replace a field that another clie
   await operate(at, { patch: { price: 7 } });
   await press('Save');
   await notices('price: 7');
+  await page.locator('#origin', { hasText: 'price: 7' }).waitFor();
   await press('Cancel');
   await press('Delete key');
   await page.getByRole('button', { name: 'Delete anyway' }).waitFor();

@@ -55,6 +55,10 @@ export async function keyPage(page, keyspace, parts) {
         ? present(read, key, short(parts.map(readable).join('/'), 200))
         : card('This key does not exist', creation(key)),
     );
+    showOrigin();
+  }
+
+  function showOrigin() {
     // The dots of a consistent key are ballots, which tell a person nothing.
     if (isConsistent) return;
     fetchJson(`/v1/explain/${place}`).then(
@@ -89,7 +93,10 @@ export async function keyPage(page, keyspace, parts) {
       show(latest);
       return make('p', { class: 'note' }, 'Nothing was written, because it would change nothing.');
     }
-    if (shown.record && !latest.record) return [problem({ message: DELETED }), rereading()];
+    if (shown.record && !latest.record) {
+      showOrigin();
+      return [problem({ message: DELETED }), rereading()];
+    }
 
     // Siblings keep both writes.
     const replaced = keyspace.conflict === 'siblings' ? [] : change.replaced;
@@ -107,6 +114,8 @@ export async function keyPage(page, keyspace, parts) {
 
   // Shows what a change would undo, and lets the person decide.
   function objection(request, latest, paths) {
+    // The editors keep the older read, but the cards below them say what is current.
+    showOrigin();
     const insist = () => run(() => makeChange(request, latest), request.form);
     const current = paths.map((path) => currentText(latest.contents, path)).join('\n');
     return [
