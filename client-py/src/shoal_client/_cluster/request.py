@@ -126,7 +126,8 @@ class Request:
             raise ShoalError(
                 "limit",
                 f"limit `{name}` exceeded: the request has {len(self.body)} bytes, "
-                f"and a node takes at most {bytes_max}",
+                f"and a node takes at most {bytes_max}; a single value can have 1 MiB by default, "
+                "so store larger data as a file, or write a document by several patches",
             )
 
     def query(self) -> list[str]:

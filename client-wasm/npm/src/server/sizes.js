@@ -20,7 +20,10 @@ export function checkBody({ path, body = '' }) {
 
   const otherName = path.startsWith('data/') ? 'value' : 'frame';
   const name = isTransaction ? 'transaction_bytes' : otherName;
-  const message = `limit \`${name}\` exceeded: a node takes requests of at most ${bytesMax} bytes`;
+  const message =
+    `limit \`${name}\` exceeded: a node takes requests of at most ${bytesMax} bytes; ` +
+    'a single value can have 1 MiB by default, so store larger data as a file, ' +
+    'or write a document by several patches';
   throw new ShoalError('limit', message);
 }
 
