@@ -10,7 +10,7 @@
 // Invariant: a call that waits for a key holds no place, so a busy key delays no other one.
 // Units: milliseconds of `performance.now()`. Source: docs/design/requests.md#bursts-and-order.
 
-import { ShoalError } from '../errors.js';
+import { Arrivals } from './arrivals.js';
 import { neverSent } from './call.js';
 import { REQUESTS_MAX, keyspaceOf } from './transport.js';
 
@@ -51,6 +51,8 @@ class Admission {
   #places = new Map();
   /** @type {Set<string>} The keyspaces in which a waiting call may find a place. */
   #changed = new Set();
+  /** @type {Map<number, Arrivals>} Those of the running code, by their timeout. */
+  #arrivals = new Map();
 
   /**
    * Returns the result of `work()`, which begins when the call is admitted.
@@ -64,7 +66,12 @@ class Admission {
     const ticket = new Ticket(call, keyspaceOf(addresses[0] ?? ''), new Set(written));
     this.#enqueue(ticket);
     try {
-      if (!ticket.places) await waitFor(ticket, whenBusy);
+      if (!ticket.places) {
+        const errorIfLate = ticket.busyKeysCount > 0 ? whenBusy : neverSent;
+        await this.#arrivalsWith(call.ms).wait(ticket);
+        call.signal?.throwIfAborted();
+        if (!ticket.places) throw errorIfLate();
+      }
       call.leavePlace = () => {
         this.#leavePlace(ticket);
         this.#admitWaiting();
@@ -75,6 +82,20 @@ class Admission {
       this.#leavePlace(ticket);
       this.#admitWaiting();
     }
+  }
+
+  /** @param {number} ms */
+  #arrivalsWith(ms) {
+    const open = this.#arrivals.get(ms);
+    if (open) return open;
+
+    const arrivals = new Arrivals();
+    this.#arrivals.set(ms, arrivals);
+    queueMicrotask(() => {
+      this.#arrivals.delete(ms);
+      arrivals.begin(ms);
+    });
+    return arrivals;
   }
 
   /** @param {Ticket} ticket */
@@ -135,29 +156,6 @@ class Admission {
   }
 }
 
-/**
- * @param {Ticket} ticket
- * @param {() => Error} whenBusy
- */
-async function waitFor(ticket, whenBusy) {
-  const hasWaitedForKeys = ticket.busyKeysCount > 0;
-  const { call } = ticket;
-
-  // The time counts from the end of the running code. Starting a large burst takes seconds, in
-  // which nothing can be sent. If those counted, the process would next be busy with failing the
-  // first calls, until the last ones were late, too.
-  await Promise.resolve();
-  call.deadline = performance.now() + call.ms;
-  if (ticket.places) return;
-
-  try {
-    await call.race('a place', () => new Promise((resolve) => (ticket.wake = resolve)));
-  } catch (error) {
-    if (!(error instanceof ShoalError) || error === call.signal?.reason) throw error;
-    throw hasWaitedForKeys ? whenBusy() : neverSent();
-  }
-}
-
 // One call in the queues.
 class Ticket {
   // The number of its keys for which an earlier call is ahead.
@@ -166,7 +164,7 @@ class Ticket {
   /** @type {Places | undefined} Set while it has a place. */
   places;
   admittedAt = 0;
-  /** @type {((value?: unknown) => void) | undefined} */
+  /** @type {(() => void) | undefined} */
   wake;
 
   /**
