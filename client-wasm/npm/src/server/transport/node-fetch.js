@@ -124,6 +124,7 @@ class NodeResponse {
     return new Promise((resolve, reject) => {
       const chunks = [];
       this.#message.on('data', (chunk) => chunks.push(chunk));
+      this.#message.on('data', () => this.#progress?.noteReceived());
       this.#message.on('end', () => resolve(joined(chunks).buffer));
       this.#message.on('error', reject);
     });
