@@ -78,9 +78,15 @@ class ShoalStore:
             return next(changes).position
 
     async def changes(self, table: Table, position: Any, count: int) -> Any:
+        # A watch can report a change again. That counts as a cost, but not as a result.
+        latest = {}
         with closing(self._client.watch_documents(table.path, position=position)) as changes:
-            writes = (change for change in changes if change.kind == "changed")
-            return list(itertools.islice(writes, count))
+            for change in changes:
+                if change.kind == "changed":
+                    latest[change.key] = change
+                if len(latest) == count:
+                    break
+        return list(latest.values())
 
     async def insert(self, table: Table, key: str, value: Json) -> None:
         await done(self._client.put_document(f"{table.path}/{key}", value))
