@@ -38,9 +38,8 @@ use std::slice;
 use indicatif::HumanBytes;
 use serde_json::json;
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::object::Conflict;
 use shoal_protocol::time::WallTime;
-use shoal_server::json::record::{self, JsonRecord, field_expiry};
+use shoal_server::json::record;
 use shoal_server::os::clock::wall_time;
 use shoal_server::os::private_files;
 use time::OffsetDateTime;
@@ -231,7 +230,7 @@ async fn export(
             let mut records = MergedRecords::start(&repository, content, scratch_dir()?).await?;
             while let Some(batch) = records.next().await? {
                 for line in String::from_utf8_lossy(&batch).lines() {
-                    print_record(line, content.settings.spec.conflict(), out)?;
+                    out.json(&record::marked(line, content.settings.spec.conflict()))?;
                 }
             }
         }
@@ -239,17 +238,6 @@ async fn export(
         check_nothing_left_out(&chain.left_out())
     };
     Hold::during(&repository, read).await
-}
-
-/// Prints a saved record as `shoal export` would have.
-fn print_record(line: &str, conflict: Conflict, out: &mut Output) -> Result<(), Failure> {
-    let parsed = (conflict == Conflict::DeleteWins).then(|| JsonRecord::parse(line));
-    let Some(Ok(JsonRecord { collection, key, mut view, lifetime })) = parsed else {
-        return out.json(line);
-    };
-    field_expiry::state(&mut view, lifetime, conflict);
-    let lines = record::saved_lines(&collection.unwrap_or_default(), &key, &view, lifetime)?;
-    lines.iter().try_for_each(|line| out.json(line))
 }
 
 /// Parses a time with its zone. Without one, a mistake of some hours would go unnoticed.

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use shoal_client::{FieldPath, Keyspace, KeyspaceLayout, Row, View};
 use shoal_protocol::object::Conflict;
-use shoal_server::json::record::{self, field_expiry};
+use shoal_server::json::record;
 use shoal_server::os::private_files;
 
 use self::csv::CsvLayout;
@@ -251,11 +251,10 @@ impl ExportState {
         conflict: Conflict,
         target: &mut impl ExportSink,
     ) -> Result<(), Failure> {
-        let mut view = row.view.unwrap_or(View::Absent);
-        field_expiry::state(&mut view, row.lifetime, conflict);
+        let view = row.view.unwrap_or(View::Absent);
         self.conflicts += u64::from(matches!(view, View::Conflict(_)));
         for line in record::saved_lines(&row.collection, &row.key, &view, row.lifetime)? {
-            self.write(&line, target)?;
+            self.write(&record::marked(&line, conflict), target)?;
         }
         Ok(())
     }

@@ -6,13 +6,13 @@
 //! The other types have only `value`: `{"json": [elements]}` for a set, a number for a counter,
 //! true or false for a flag. For a map it is an object with `{type, value(s)}` for each field, or a
 //! list of those if concurrent writes left several types.
-//! A map can have `document: {expires_at}`, the lifetime of the document itself.
+//! A map can have `document: {expires_at}`, the lifetime of the document itself. With `ends_fields`,
+//! all fields end with the document, as under `delete_wins`.
 //! Names that are not UTF-8 are `{"base64": ...}`, and so are a set's bytes.
 //! Units: `expires_at` in milliseconds since 1970.
 //! Invariants: JSON values keep their bytes when they are read and written. Unknown members are
 //! refused. A record that is written and read again is the same.
 
-pub mod field_expiry;
 mod printing;
 pub mod skim;
 
@@ -29,7 +29,7 @@ use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::WallTime;
 
 use crate::json::reports::Versioning;
-pub use printing::{deleted, lines, saved_lines};
+pub use printing::{deleted, lines, marked, saved_lines};
 
 /// One key with its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +41,8 @@ pub struct JsonRecord {
     pub view: View,
     /// Only for a map that was written as a document.
     pub lifetime: Option<DocumentLifetime>,
+    /// Whether all fields end with the document, whatever their own expiry is.
+    pub ends_fields: bool,
 }
 
 impl JsonRecord {
@@ -62,7 +64,9 @@ impl JsonRecord {
         expiry(line.document.and_then(|lifetime| lifetime.expires_at).map(|at| at.0))?;
         let view = content(line.kind, line.values, line.value, 0)?;
         let collection = line.collection.map(Name::into_bytes).transpose()?;
-        Ok(Self { collection, key: line.key.into_bytes()?, view, lifetime: line.document })
+        let lifetime = line.document.map(|given| DocumentLifetime { expires_at: given.expires_at });
+        let ends_fields = line.document.is_some_and(|given| given.ends_fields);
+        Ok(Self { collection, key: line.key.into_bytes()?, view, lifetime, ends_fields })
     }
 }
 
@@ -297,7 +301,7 @@ struct Line<'a> {
     #[serde(default, borrow, deserialize_with = "present")]
     value: Option<&'a RawValue>,
     #[serde(default)]
-    document: Option<DocumentLifetime>,
+    document: Option<GivenDocument>,
     /// Documents of the JSON API have a context, and some a version or a lifetime. These are
     /// ignored, so that they can be imported.
     #[serde(default, rename = "context")]
@@ -306,6 +310,14 @@ struct Line<'a> {
     _version: Option<u64>,
     #[serde(default, rename = "lifetime")]
     _lifetime: Option<serde::de::IgnoredAny>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenDocument {
+    expires_at: Option<WallTime>,
+    #[serde(default)]
+    ends_fields: bool,
 }
 
 /// A field of a map. `Line` repeats these members, because serde's `flatten` cannot read raw

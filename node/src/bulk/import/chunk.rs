@@ -44,7 +44,8 @@ impl ValidLine {
 
     /// Takes in the next line, which has another type of the same key.
     pub(super) fn add_type(&mut self, number: u64, record: JsonRecord) {
-        let JsonRecord { view, lifetime, .. } = record;
+        let JsonRecord { view, lifetime, ends_fields, .. } = record;
+        self.record.ends_fields |= ends_fields;
         self.record.lifetime = self.record.lifetime.or(lifetime);
         self.numbers = *self.numbers.start()..=number;
         let mut views = types_of(&self.record.view).to_vec();

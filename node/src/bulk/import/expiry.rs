@@ -3,14 +3,16 @@
 //! Invariant: a value that has expired is never written. It would replace the key's present value,
 //! and so delete it.
 
-use shoal_protocol::object::{Conflict, Value, View};
+use shoal_protocol::object::{Conflict, Element, Value, View};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::WallTime;
 use shoal_server::json::record::JsonRecord;
 
+use super::merged::is_map;
+
 /// Removes what has expired from a record, and returns whether anything is left. A document that
 /// has not expired stays, even without values. If it has expired, its fields end with it only under
-/// `delete_wins`.
+/// `delete_wins`, or if the record says so.
 pub(super) fn prune(
     record: &mut JsonRecord,
     conflict: Conflict,
@@ -29,18 +31,63 @@ pub(super) fn prune(
     }
 
     // An empty map, and any map under `delete_wins`, is visible only while its document lives.
+    let ends_fields = record.ends_fields || conflict == Conflict::DeleteWins;
     let view = std::mem::replace(&mut record.view, View::Absent);
     let mut views = if let View::Conflict(views) = view { views } else { vec![view] };
     views.retain_mut(|view| {
-        let needs_marker = matches!(&*view, View::Map(fields) if fields.is_empty() || conflict == Conflict::DeleteWins);
+        let needs_marker = matches!(&*view, View::Map(fields) if fields.is_empty() || ends_fields);
         !(has_ended && needs_marker) && keep_live(view, now, without_expiry)
     });
+    if record.ends_fields
+        && conflict != Conflict::DeleteWins
+        && let Some(end) = record.lifetime.and_then(|lifetime| lifetime.expires_at)
+    {
+        for document in views.iter_mut().filter(|view| is_map(view)) {
+            end_at(document, end);
+        }
+    }
     if !has_ended && !matches!(views.last(), Some(View::Map(_))) {
         views.push(View::Map(SortedMap::new()));
     }
     record.view =
         if views.len() > 1 { View::Conflict(views) } else { views.pop().unwrap_or(View::Absent) };
     record.view != View::Absent
+}
+
+/// Gives the fields of a document its expiry, for a keyspace in which they would outlive it. Only a
+/// value has an expiry. So a counter, a set or a flag becomes its JSON, on which additions still
+/// work. A field with several types keeps them.
+fn end_at(view: &mut View, end: WallTime) {
+    match view {
+        View::Register { values } => {
+            for value in values {
+                value.expires_at = Some(value.expires_at.map_or(end, |own| own.min(end)));
+            }
+        }
+        View::Map(fields) => {
+            for types in fields.values_mut() {
+                if let [only] = &mut types[..]
+                    && let Some(json) = plain_json(only)
+                {
+                    *only = View::Register { values: vec![Value::json(json)] };
+                }
+                for view in types {
+                    end_at(view, end);
+                }
+            }
+        }
+        View::Absent | View::Flag(_) | View::Set(_) | View::Counter(_) | View::Conflict(_) => {}
+    }
+}
+
+/// Returns the JSON of a counter, a flag, or a set whose elements JSON can express.
+fn plain_json(view: &View) -> Option<String> {
+    let has_json = match view {
+        View::Flag(_) | View::Counter(_) => true,
+        View::Set(elements) => !elements.iter().any(|element| matches!(element, Element::Bytes(_))),
+        View::Absent | View::Register { .. } | View::Map(_) | View::Conflict(_) => false,
+    };
+    Some(has_json.then(|| shoal_client::value::plain(view))??.json)
 }
 
 /// Removes the values that have expired at `now`, and with `without_expiry` the expiry of the
@@ -114,7 +161,7 @@ mod tests {
             let values = vec![Value { expires_at: field_end.map(WallTime), ..Value::json("1") }];
             let view = View::Map([("f".to_owned(), vec![View::Register { values }])].into());
             let lifetime = Some(DocumentLifetime { expires_at: end.map(WallTime) });
-            JsonRecord { collection: None, key: "k".into(), view, lifetime }
+            JsonRecord { collection: None, key: "k".into(), view, lifetime, ends_fields: false }
         };
         let live = |mut record: JsonRecord, conflict, without_expiry| {
             prune(&mut record, conflict, WallTime(5), without_expiry).then_some(record)

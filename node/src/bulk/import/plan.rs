@@ -796,7 +796,13 @@ mod tests {
             let values = vec![Value { expires_at: field_end, ..Value::json("1") }];
             let view = View::Map([("a".to_owned(), vec![View::Register { values }])].into());
             let lifetime = Some(DocumentLifetime { expires_at });
-            let record = JsonRecord { collection: None, key: "k".into(), view, lifetime };
+            let record = JsonRecord {
+                collection: None,
+                key: "k".into(),
+                view,
+                lifetime,
+                ends_fields: false,
+            };
             for conflict in [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins] {
                 let steps = ValuesAs::Replacements.record_steps(
                     &record,

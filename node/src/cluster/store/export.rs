@@ -10,7 +10,7 @@ use shoal_core::cluster::metadata::MetadataState;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::object::{Conflict, Object, View};
 use shoal_protocol::time::WallTime;
-use shoal_server::json::record::{self, field_expiry};
+use shoal_server::json::record;
 use shoal_server::os::disk::DirectoryDisk;
 use shoal_storage::engine::OpenError;
 use shoal_storage::engine::inspect::StoppedStore;
@@ -70,12 +70,11 @@ fn print(
     let wall = WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 1_000);
     // A hint can have the fields of a patch without the marker of their document.
     let shown_as = if conflict.is_lww() { Conflict::Lww } else { conflict };
-    let mut view = object.client_view(shown_as, wall);
+    let view = object.client_view(shown_as, wall);
     let lifetime = object.document_lifetime(shown_as, wall);
-    field_expiry::state(&mut view, lifetime, conflict);
     if view != View::Absent {
         for line in record::saved_lines(&place.collection, &place.key, &view, lifetime)? {
-            out.json(&line)?;
+            out.json(&record::marked(&line, conflict))?;
         }
     }
     Ok(())

@@ -1,8 +1,10 @@
 //! Prints records as lines of NDJSON.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use serde::Serialize;
-use shoal_protocol::object::{DocumentLifetime, View};
+use shoal_protocol::object::{Conflict, DocumentLifetime, View};
 
 use super::{Name, RecordType, Typed, typed};
 
@@ -35,6 +37,22 @@ pub fn saved_lines(
     }
 }
 
+/// Returns one of the `saved_lines` as an export has it. Under `delete_wins`, a patch stores no
+/// expiry for its fields, because they end with their document. An import under another mode must
+/// be told so.
+#[must_use]
+pub fn marked(line: &str, conflict: Conflict) -> Cow<'_, str> {
+    let is_expiring = |start: &&str| {
+        start.trim_end_matches(|c: char| c.is_ascii_digit()).ends_with(DOCUMENT_START)
+    };
+    match line.strip_suffix("}}").filter(is_expiring) {
+        Some(start) if conflict == Conflict::DeleteWins => {
+            format!(r#"{start},"ends_fields":true}}}}"#).into()
+        }
+        Some(_) | None => line.into(),
+    }
+}
+
 /// Returns the line for a key that was deleted.
 pub fn deleted(collection: &Bytes, key: &Bytes) -> std::io::Result<String> {
     let collection = (!collection.is_empty()).then(|| Name::of(collection));
@@ -59,3 +77,6 @@ struct Deleted {
     key: Name,
     deleted: bool,
 }
+
+/// How the last member of a document's line begins.
+const DOCUMENT_START: &str = r#","document":{"expires_at":"#;

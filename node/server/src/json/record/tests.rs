@@ -67,6 +67,7 @@ fn shorthands_are_understood() {
         key: "k".into(),
         view: register(vec![Value::json("null")]),
         lifetime: None,
+        ends_fields: false,
     };
     assert_eq!(record, expected);
     for (line, view) in [
@@ -112,6 +113,7 @@ fn json_that_does_not_fit_into_a_line_is_written_as_base64() {
             key: "k".into(),
             view: register(vec![value]),
             lifetime: None,
+            ends_fields: false,
         };
         assert_eq!(round_trip(&record), record, "{text}");
     }
@@ -192,7 +194,7 @@ proptest! {
         collection in proptest::option::of(proptest::collection::vec(any::<u8>(), 1..6)),
         key in proptest::collection::vec(any::<u8>(), 1..6),
     ) {
-        let record = JsonRecord { collection: collection.map(Bytes::from), key: key.into(), view, lifetime: None };
+        let record = JsonRecord { collection: collection.map(Bytes::from), key: key.into(), view, lifetime: None, ends_fields: false };
         prop_assert_eq!(round_trip(&record), record);
     }
 

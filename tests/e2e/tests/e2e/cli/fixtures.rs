@@ -244,6 +244,10 @@ fn records(export: &str) -> BTreeSet<String> {
         if let Some(Value::Array(siblings)) = record.get_mut("values") {
             siblings.sort_by_key(Value::to_string);
         }
+        // The exports of 0.3.0 and before lack this mark.
+        if let Some(Value::Object(document)) = record.get_mut("document") {
+            document.remove("ends_fields");
+        }
         record.to_string()
     };
     export.lines().map(sorted).collect()
