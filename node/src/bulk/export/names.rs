@@ -31,12 +31,11 @@ pub(super) async fn check(args: &Args, keyspace: &Keyspace) -> Result<(), Failur
         );
     }
 
-    // Conditions that have a match name real fields, and their query can use an index.
     let filter = args.filter.read()?;
-    if let Some(conditions) = filter.where_json().map_err(shoal_client::Error::from)?
-        && is_empty(args.rows.scan_in(keyspace)?.filter(filter)).await?
-    {
-        add_paths(&serde_json::from_str(&conditions).unwrap_or_default(), &mut paths);
+    if let Some(conditions) = filter.where_json().map_err(shoal_client::Error::from)? {
+        // A match shows that most fields are real, and its query can use an index.
+        let has_match = !is_empty(args.rows.scan_in(keyspace)?.filter(filter)).await?;
+        add_paths(&serde_json::from_str(&conditions).unwrap_or_default(), has_match, &mut paths);
     }
     for path in paths.iter().filter(|path| *path != "__key__") {
         if is_empty(all_rows.clone().filter(Filter::new().exists(path, true))).await? {
@@ -63,16 +62,20 @@ async fn is_empty(scan: Scan) -> Result<bool, Failure> {
     }
 }
 
-/// Adds the fields that conditions name, also in the branches of `or`.
-fn add_paths(conditions: &Value, paths: &mut Vec<String>) {
-    for (name, test) in conditions.as_object().into_iter().flatten() {
-        match test.as_array().filter(|_| name == "or") {
-            Some(branches) => {
-                for branch in branches {
-                    add_paths(branch, paths);
-                }
+/// Adds the fields that conditions name, except those that a match of all conditions must have.
+fn add_paths(conditions: &Value, has_match: bool, paths: &mut Vec<String>) {
+    for (name, tests) in conditions.as_object().into_iter().flatten() {
+        if let Some(branches) = tests.as_array().filter(|_| name == "or") {
+            for branch in branches {
+                add_paths(branch, false, paths);
             }
-            None => paths.push(name.clone()),
+            continue;
+        }
+
+        // `ne` is also true of a missing field. `exists: false` asks for one.
+        let is_in_doubt = !has_match || tests.get("ne").is_some();
+        if is_in_doubt && tests["exists"] != false {
+            paths.push(name.clone());
         }
     }
 }
