@@ -3,7 +3,9 @@
 //! Shape: a number, a boolean, an array or an object is its JSON. A string that looks like a number
 //! or a boolean is in quotes, which other readers of CSV ignore. A string that looks like a
 //! formula, an array or an object follows an apostrophe, which makes it text in a spreadsheet.
-//! Invariant: `unprotected` undoes `protected`.
+//! A spreadsheet that expects another delimiter ignores the quotes, and splits a cell into *parts*
+//! at `;`, tabs and line ends. So a part that looks like a formula follows an apostrophe, too.
+//! Invariant: `unprotected` undoes `protected`, and `unprotected_parts` undoes `protected_parts`.
 
 use shoal_server::json::minify::compact;
 
@@ -26,6 +28,34 @@ fn needs_apostrophe(text: &str) -> bool {
         || nested_json(text).is_some()
 }
 
+/// Puts an apostrophe before each part that looks like a formula, except the first.
+pub(super) fn protected_parts(cell: &str) -> String {
+    let mut text = String::with_capacity(cell.len());
+    for (at, part) in cell.split_inclusive(PART_ENDS).enumerate() {
+        if at > 0 && is_formula_part(part) {
+            text.push('\'');
+        }
+        text.push_str(part);
+    }
+    text
+}
+
+/// Removes the apostrophes that `protected_parts` has added.
+pub(super) fn unprotected_parts(cell: &str) -> String {
+    let mut text = String::with_capacity(cell.len());
+    for (at, part) in cell.split_inclusive(PART_ENDS).enumerate() {
+        let bare = part.strip_prefix('\'').filter(|bare| at > 0 && is_formula_part(bare));
+        text.push_str(bare.unwrap_or(part));
+    }
+    text
+}
+
+/// A spreadsheet can take the quotes with which a part begins for those of a cell.
+fn is_formula_part(part: &str) -> bool {
+    let part = part.trim_start_matches('\'');
+    part.trim_start_matches(|c: char| c.is_whitespace() || c == '"').starts_with(FORMULA_SIGNS)
+}
+
 /// Returns the JSON of a cell that is an array or an object, or a string that is not valid Unicode.
 pub(super) fn nested_json(cell: &str) -> Option<String> {
     let is_broken_string = cell.starts_with('"') && serde_json::from_str::<String>(cell).is_err();
@@ -41,5 +71,6 @@ pub(super) fn scalar_json(cell: &str) -> Option<String> {
     ["true", "false"].into_iter().find(|word| cell.eq_ignore_ascii_case(word)).map(str::to_owned)
 }
 
+const PART_ENDS: [char; 4] = [';', '\t', '\r', '\n'];
 /// With the full-width forms, which spreadsheets take in some languages.
 const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];

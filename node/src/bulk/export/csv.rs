@@ -30,7 +30,7 @@ impl CsvLayout {
     pub(super) fn header(&self) -> String {
         let leading = ["collection", "key", "written_at"];
         let leading = if self.has_collection { &leading[..] } else { &leading[1..] };
-        let head = |(at, name)| quoted(&self.string(name), at == 0 && self.has_exact_strings);
+        let head = |(at, name)| self.cell(&self.string(name), at == 0 && self.has_exact_strings);
         self.columns.heads(leading).into_iter().enumerate().map(head).collect::<Vec<_>>().join(",")
     }
 
@@ -54,7 +54,7 @@ impl CsvLayout {
             Ok(text) => self.string(text.to_owned()),
             Err(_) => serde_json::to_string(&Name::of(name))?,
         };
-        Ok(quoted(&text, false))
+        Ok(self.cell(&text, false))
     }
 
     fn value_cell(&self, json: &str) -> String {
@@ -62,15 +62,23 @@ impl CsvLayout {
             Ok(None) => String::new(),
             Ok(Some(text)) => {
                 let text = self.string(text);
-                quoted(&text, csv_cells::scalar_json(&text).is_some())
+                self.cell(&text, csv_cells::scalar_json(&text).is_some())
             }
             // A text with half a surrogate pair is no UTF-8, and so keeps its quotes and escapes.
-            Err(_) => quoted(json, false),
+            Err(_) => self.cell(json, false),
         }
     }
 
     fn string(&self, text: String) -> String {
         if self.has_exact_strings { text } else { csv_cells::protected(text) }
+    }
+
+    fn cell(&self, text: &str, has_forced_quotes: bool) -> String {
+        if self.has_exact_strings {
+            quoted(text, has_forced_quotes)
+        } else {
+            quoted(&csv_cells::protected_parts(text), has_forced_quotes)
+        }
     }
 }
 
@@ -109,8 +117,10 @@ mod tests {
             (r#"" @A1""#, "' @A1", " @A1"),
             (r#""'+1""#, "''+1", "'+1"),
             (r#""'a""#, "'a", "'a"),
-            (r#""\t=1""#, "\"'\t=1\"", "\"\t=1\""),
-            (r#""a;=1""#, r#""a;=1""#, r#""a;=1""#),
+            (r#""\t=1""#, "\"'\t'=1\"", "\"\t=1\""),
+            (r#""a;=1;b""#, r#""a;'=1;b""#, r#""a;=1;b""#),
+            (r#""a\n=2;""#, "\"a\n'=2;\"", "\"a\n=2;\""),
+            (r#"["a; -1"]"#, r#""[""a;' -1""]""#, r#""[""a; -1""]""#),
         ] {
             assert_eq!([false, true].map(|is| layout(is).value_cell(json)), [cell, exact]);
         }

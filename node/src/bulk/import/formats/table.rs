@@ -14,6 +14,8 @@ mod exported;
 mod header;
 mod numbers;
 mod reader;
+mod separators;
+mod spaces;
 
 use std::io::{self, BufRead};
 
@@ -24,6 +26,7 @@ use self::header::TableColumn;
 use self::numbers::Decimal;
 pub(in crate::bulk::import) use self::numbers::without_unit;
 pub(super) use self::reader::read_line;
+use self::separators::SeenSeparators;
 use super::columns::{Columns, EXCERPT_CHARS, RowCell};
 use super::{FormatOptions, InputRow, RowSource, needs_key};
 use crate::bulk::csv_cells;
@@ -124,15 +127,16 @@ pub(super) fn records(
 
     // The first row is data, unless it is the header.
     let is_header = table.has_header() || !table.no_header && given == first_texts;
-    let has_spaces = is_header && spaced_count(&cells) > 0;
+    let has_spaces = reader.dialect.has_spaces;
+    let trimmed_columns = columns.clone();
     let first = (!is_header).then_some((line, Ok(cells)));
     let rest = std::iter::from_fn(move || reader.next().transpose());
     let rows = first.into_iter().map(Ok).chain(rest).map(move |mut row| {
         if let Ok((_, Ok(cells))) = &mut row {
             if origin == TableOrigin::Unknown {
-                trim_spaced(cells, has_spaces);
+                spaces::trim(cells, &trimmed_columns, has_spaces);
             } else if let Some(exported) = exported {
-                exported.ignore_foreign_quotes(cells);
+                exported.restore(cells);
             }
         }
         row
@@ -150,6 +154,7 @@ pub(super) fn records(
         columns,
         exported,
         spelling: Spelling { origin, decimal: table.decimal },
+        separators: SeenSeparators::default(),
         options: options.clone(),
         notes: notes.clone(),
     };
@@ -164,6 +169,7 @@ struct Table<I> {
     columns: Vec<TableColumn>,
     exported: Option<ExportedTable>,
     spelling: Spelling,
+    separators: SeenSeparators,
     options: FormatOptions,
     notes: InputNotes,
 }
@@ -194,6 +200,8 @@ impl<I: Iterator<Item = io::Result<TableRow>>> Table<I> {
         for (at, cell) in cells.iter().enumerate() {
             values.push(self.content(line, at, cell)?);
         }
+        self.separators.add(line, cells, &self.columns, self.spelling).map_err(invalid)?;
+
         let mut used = Vec::new();
         for (column, value) in self.columns.iter().zip(&values) {
             let cell = match value {
@@ -245,11 +253,10 @@ impl<I: Iterator<Item = io::Result<TableRow>>> Table<I> {
         if !is_leading && let Some(json) = self.rows.content(at, cell)? {
             return Ok(CellContent::Blank(json));
         }
-        let mut value = self.spelling.read(cell, column);
-        if value.is_err() && numbers::is_grouped_integer(text) && self.rows.groups_by_commas()? {
-            value = Spelling { decimal: Some(Decimal::Point), ..self.spelling }.read(cell, column);
-        }
-        value.map(CellContent::Value).map_err(|reason| ambiguous(&reason))
+        self.spelling
+            .read(cell, column)
+            .map(CellContent::Value)
+            .map_err(|reason| ambiguous(&reason))
     }
 
     /// Notes what is read as it stands, but may be meant otherwise.
@@ -276,22 +283,6 @@ enum CellContent<'a> {
     /// The JSON of a cell without content.
     Blank(&'static str),
     Value(CellValue<'a>),
-}
-
-/// Counts the cells that follow their delimiter after a space; 0 if others follow it directly.
-fn spaced_count(cells: &[TableCell]) -> usize {
-    let bare = cells[1..].iter().filter(|cell| cell.1 == Blank::Unquoted && !cell.0.is_empty());
-    if bare.clone().all(|cell| cell.0.starts_with(' ')) { bare.count() } else { 0 }
-}
-
-/// Removes the spaces around the cells of a row such as `a, b, c`. One cell that begins with a
-/// space can be a string that does, unless the header has spaces, too.
-fn trim_spaced(cells: &mut [TableCell], header_has_spaces: bool) {
-    if header_has_spaces || spaced_count(cells) > 1 {
-        for TableCell(text, _) in cells.iter_mut().filter(|cell| cell.1 == Blank::Unquoted) {
-            *text = text.trim_matches(' ').to_owned();
-        }
-    }
 }
 
 fn check_width(cells: Vec<TableCell>, wanted: usize) -> Result<Vec<TableCell>, String> {

@@ -87,14 +87,28 @@ fn a_csv_export_has_no_formulas_and_imports_as_the_same_documents() {
     let dev = Dev::start_one();
     let ok = |command: &str| run(&dev, command).ok();
     let strings = [
-        "=1+1", "'=1", "-5", "@a", "10115", "TRUE", "NULL", "", " x", "12,5", "[1]", "\\N",
+        "=1+1",
+        "'=1",
+        "-5",
+        "@a",
+        "10115",
+        "TRUE",
+        "NULL",
+        "",
+        " x",
+        "12,5",
+        "[1]",
+        "\\N",
         "a\r\nb",
+        "x;=1+1;y",
+        "=a\n'-b\t\"@c",
+        "[\n-1]",
     ];
     let others =
-        [json!(-5), json!(1e30), json!(u64::MAX), json!(false), json!(["a"]), json!({ "b": 1 })];
+        [json!(-5), json!(1e30), json!(u64::MAX), json!(false), json!(["a;=1"]), json!({ "b": 1 })];
     let mut records = String::new();
     for (at, value) in strings.map(Value::from).into_iter().chain(others).enumerate() {
-        let mut document = json!({ "=2+2": value, "key": at });
+        let mut document = json!({ "=2;+2": value, "key": at });
         if at % 2 == 0 {
             document["even"] = json!(true);
         }
@@ -106,8 +120,10 @@ fn a_csv_export_has_no_formulas_and_imports_as_the_same_documents() {
     ok("import original records --documents --create --conflict lww");
 
     let csv = ok("export original --csv");
-    let formulas: Vec<_> =
-        csv.split([',', '\n']).filter(|cell| cell.starts_with(['=', '@', '-'])).collect();
+    let formulas: Vec<_> = csv
+        .split([',', ';', '\t', '\n'])
+        .filter(|cell| cell.starts_with(['=', '@', '-']))
+        .collect();
     assert_eq!(formulas, ["-5"]);
     dev.place.write("rows.csv", &csv);
     ok("import copy rows.csv --null missing --documents --create --conflict lww");
@@ -133,12 +149,16 @@ fn a_misspelt_collection_or_field_replaces_no_file() {
         "docs --plain --select items.skew",
         "docs/orders --where cnets>0",
         "docs/orders --any cents=2 --any cnets=1",
+        "docs/orders --any cents=1 --any cnets=1",
+        "docs/orders --where cnets!=1",
     ] {
         run(&dev, &format!("export {mistake} --output good")).fails("not_found", 3);
         assert_eq!(file(), "old", "{mistake}");
     }
     for no_match in [
         "docs/orders --where cents>1",
+        "docs/orders --where cents!=1",
+        r#"docs/orders --where cents>1 --where {"paid":{"exists":false}}"#,
         "docs/orders --prefix x --plain --select note,items.sku",
         "app",
     ] {
@@ -158,6 +178,17 @@ fn fields_that_end_with_their_document_do_so_in_a_copy_of_any_kind() {
     ok("backup init backups");
     ok("backup create backups --keyspace docs");
     assert!(ok("backup export backups docs").contains(&exported));
+
+    // Under its own mode, a document keeps its types.
+    assert!(exported.contains(r#""n":{"type":"counter","value":3}"#), "{exported}");
+    ok("import docs dump --as-siblings");
+    assert_eq!(ok("export docs/c"), exported);
+    ok("import same dump --create --conflict delete_wins");
+    assert_eq!(ok("export same/c"), exported);
+    ok("import lasting dump --without-expiry --create --conflict lww");
+    let lasting = ok("export lasting/c");
+    assert!(lasting.contains(r#""type":"counter""#), "{lasting}");
+    assert!(plain_rows(&dev, "lasting")[0].get("lifetime").is_none(), "{lasting}");
 
     let end = &plain_rows(&dev, "docs/c")[0]["lifetime"]["expires_at"];
     for conflict in ["lww", "siblings", "delete_wins"] {

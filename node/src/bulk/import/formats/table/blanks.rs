@@ -1,5 +1,4 @@
-//! Decides what the empty cells of a table mean, and its cells `{}` and `1,500`. That depends on
-//! the other rows.
+//! Decides what the empty cells of a table mean, and its cells `{}`. That depends on the other rows.
 //!
 //! Shape: an empty cell can be written as `""`, as nothing, or as `\N` (`Blank`). If a table uses
 //! several of these, the last one in that order means null, and the others mean an empty text. `{}`
@@ -13,7 +12,6 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
 
-use super::numbers;
 use crate::bulk::import::decoding::invalid;
 use crate::bulk::import::formats::columns::ColumnType;
 use crate::bulk::import::formats::literals;
@@ -64,7 +62,6 @@ pub(super) struct TableRows<I> {
     blanks: BTreeSet<Blank>,
     /// For columns of JSON: whether the first braces with content are an array.
     has_arrays: BTreeMap<usize, bool>,
-    has_grouped_fraction: bool,
     ahead: RowQueue,
 }
 
@@ -76,7 +73,6 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
             shape,
             blanks: BTreeSet::new(),
             has_arrays: BTreeMap::new(),
-            has_grouped_fraction: false,
             ahead,
         }
     }
@@ -122,11 +118,6 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
         Ok(Some(if is_text { "\"\"" } else { "null" }))
     }
 
-    /// Returns whether any row shows that the commas in numbers separate thousands.
-    pub(super) fn groups_by_commas(&mut self) -> io::Result<bool> {
-        self.read_ahead_until(|rows| rows.has_grouped_fraction)
-    }
-
     /// Reads ahead until the rows have shown something. Returns false if they end first.
     fn read_ahead_until(&mut self, is_found: impl Fn(&Self) -> bool) -> io::Result<bool> {
         while !is_found(self) {
@@ -144,7 +135,6 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
         for (at, (TableCell(text, blank), (has_name, kind))) in
             cells.iter().zip(&self.shape.columns).enumerate()
         {
-            self.has_grouped_fraction |= numbers::is_grouped_fraction(text);
             if text.is_empty() && *has_name {
                 self.blanks.insert(*blank);
             } else if *kind == Some(ColumnType::Json)
@@ -185,7 +175,7 @@ impl RowQueue {
     }
 }
 
-const REMEDY: &str = "set TMPDIR, or say with --null and --decimal what the cells mean";
+const REMEDY: &str = "set TMPDIR, or say with --null what the empty cells mean";
 /// Most memory for rows that are read ahead. Guess: most tables decide within so many bytes, or
 /// end. With less, more tables need a temporary file.
 const MEMORY_BYTES_MAX: usize = 32 << 20;

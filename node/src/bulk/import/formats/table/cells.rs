@@ -108,10 +108,15 @@ impl Spelling {
     }
 
     fn number(self, text: &str, column: &TableColumn) -> Result<Option<String>, String> {
-        if !matches!(column.kind, None | Some(ColumnType::Number | ColumnType::Counter)) {
+        if !column.takes_numbers() {
             return Ok(None);
         }
         match self.decimal {
+            Some(decimal) if numbers::contradicts(text, decimal) => Err(format!(
+                "`{}` has another decimal separator than --decimal names; choose the other one, or --type {}=text",
+                excerpt(text, EXCERPT_CHARS),
+                excerpt(&column.name, EXCERPT_CHARS)
+            )),
             Some(decimal) => Ok(numbers::json(text, decimal)),
             None if self.origin == TableOrigin::Cqlsh && text.contains(',') => Ok(None),
             None if numbers::is_ambiguous(text) => Err(format!(

@@ -23,6 +23,8 @@ pub(super) struct ExportedTable {
     has_exact_strings: bool,
     /// Whether another program has saved the table again, with quotes around all its cells.
     is_requoted: bool,
+    /// Whether it has the column of the values that are no objects, or a field of that name.
+    has_value_column: bool,
 }
 
 impl ExportedTable {
@@ -36,13 +38,20 @@ impl ExportedTable {
         };
         let is_requoted = header[1].1 == Blank::Quoted;
         let has_exact_strings = header[0].1 == Blank::Quoted && !is_requoted;
-        Some(Self { leading_count, has_exact_strings, is_requoted })
+        let has_value_column = header.iter().any(|cell| cell.0 == "value");
+        Some(Self { leading_count, has_exact_strings, is_requoted, has_value_column })
     }
 
-    /// Forgets the quotes of a row unless they are those of the export, which show strings.
-    pub(super) fn ignore_foreign_quotes(self, cells: &mut [TableCell]) {
-        for TableCell(_, blank) in cells.iter_mut().filter(|_| self.is_requoted) {
-            *blank = Blank::Unquoted;
+    /// Removes the apostrophes inside the cells of a row. Forgets their quotes unless they are
+    /// those of the export, which show strings.
+    pub(super) fn restore(self, cells: &mut [TableCell]) {
+        for TableCell(text, blank) in cells {
+            if !self.has_exact_strings {
+                *text = csv_cells::unprotected_parts(text);
+            }
+            if self.is_requoted {
+                *blank = Blank::Unquoted;
+            }
         }
     }
 
@@ -53,10 +62,11 @@ impl ExportedTable {
     /// Returns the names in the header, without what keeps them from being formulas.
     pub(super) fn names(self, header: &[TableCell]) -> Vec<String> {
         let name = |TableCell(text, _): &TableCell| {
-            csv_cells::unprotected(text)
-                .filter(|_| !self.has_exact_strings)
-                .unwrap_or(text)
-                .to_owned()
+            if self.has_exact_strings {
+                return text.clone();
+            }
+            let text = csv_cells::unprotected_parts(text);
+            csv_cells::unprotected(&text).unwrap_or(&text).to_owned()
         };
         header.iter().map(name).collect()
     }
@@ -95,8 +105,13 @@ impl ExportedTable {
     ) -> Result<Result<String, String>, String> {
         let (leading, fields) = cells.split_at(self.leading_count);
         let filled = fields.iter().filter(|(_, cell)| cell.json() != "null");
-        if let [first @ "value"] | [first @ "base64", "content_type"] =
-            filled.map(|(name, _)| *name).collect::<Vec<_>>()[..]
+        let doubtful = match filled.map(|(name, _)| *name).collect::<Vec<_>>()[..] {
+            [first @ "value"] | [first @ "base64", "content_type"] => Some(first),
+            // The value `null` has only empty cells.
+            [] if self.has_value_column => Some("value"),
+            _ => None,
+        };
+        if let Some(first) = doubtful
             && options.type_of(first).is_none()
         {
             return Err(format!(

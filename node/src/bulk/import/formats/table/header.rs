@@ -1,13 +1,14 @@
 //! Finds the beginning of a table, its delimiter, and the names of its columns.
 //!
 //! Shape: the header is the first row that has the columns of `--key`. The lines above it are a
-//! title if each has fewer cells. A first line `sep=;` names the delimiter, as for Excel.
+//! title if each has fewer cells. A title can have those columns, too, so a later row with them and
+//! more cells wins. A first line `sep=;` names the delimiter, as for Excel.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, Cursor, Read};
 
 use super::reader::{Dialect, TableReader, read_line};
-use super::{DELIMITERS, Escape, Quote};
+use super::{DELIMITERS, Escape, Quote, spaces};
 use crate::bulk::import::decoding::invalid;
 use crate::bulk::import::formats::columns::{
     ColumnType, Columns, EXCERPT_CHARS, listed, path_steps,
@@ -17,12 +18,19 @@ use crate::bulk::import::notes::InputNotes;
 use crate::terminal::output::excerpt;
 
 /// One column of a table.
+#[derive(Clone)]
 pub(super) struct TableColumn {
     /// Its number, if the table gives it no name.
     pub(super) name: String,
     pub(super) has_name: bool,
     pub(super) kind: Option<ColumnType>,
     pub(super) is_key: bool,
+}
+
+impl TableColumn {
+    pub(super) const fn takes_numbers(&self) -> bool {
+        matches!(self.kind, None | Some(ColumnType::Number | ColumnType::Counter))
+    }
 }
 
 /// Returns a reader whose next row is the first one of the table.
@@ -64,7 +72,10 @@ pub(super) fn open(
     let end = HeadLine { number: 1, offset: head.len(), text: ",".into() };
     let first = lines.get(title_count).unwrap_or(&end);
     let mut dialect = dialect_of(&first.text, named, options)?;
-    dialect.keeps_returns = dialect.escape == Some(Escape::Backslash) && head.contains(&b'\n');
+    // Unlike a header, a first row of data can have a carriage return in a cell.
+    dialect.keeps_returns =
+        if has_header { first.text.ends_with('\n') } else { head.contains(&b'\n') };
+    dialect.has_spaces = spaces::are_usual(&head[first.offset..], &dialect, has_header);
     let text = Cursor::new(head.split_off(first.offset)).chain(text);
     Ok(TableReader::new(Box::new(text), dialect, first.number - 1))
 }
@@ -101,6 +112,7 @@ fn count_title_lines(
     named: Option<char>,
     options: &FormatOptions,
 ) -> Option<usize> {
+    let mut header: Option<(usize, Vec<String>)> = None;
     for (at, line) in lines.iter().enumerate() {
         let Ok(dialect) = dialect_of(&line.text, named, options) else { continue };
         let delimiter = dialect.delimiter.clone();
@@ -112,16 +124,35 @@ fn count_title_lines(
             names.contains(&key)
                 || path_steps(&key).first().is_some_and(|step| names.contains(step))
         };
-        if options.columns.keys.iter().all(has_column) {
-            // Rows of the same width are data, in which one cell happens to equal the key's name.
-            let width = names.iter().filter(|name| !name.is_empty()).count();
-            let is_title = |above: &HeadLine| {
-                above.text.starts_with('#') || above.filled_count(&delimiter) < width
-            };
-            return lines[..at].iter().all(is_title).then_some(at);
+        if !options.columns.keys.iter().all(has_column) {
+            continue;
+        }
+
+        // Rows of the same width are data, in which one cell happens to equal the key's name.
+        let width = names.iter().filter(|name| !name.is_empty()).count();
+        let is_title = |above: &HeadLine| {
+            above.text.starts_with('#') || above.filled_count(&delimiter) < width
+        };
+        if lines[..at].iter().all(is_title)
+            && header.as_ref().is_none_or(|(_, earlier)| is_title_of(earlier, &names))
+        {
+            header = Some((at, names));
+        }
+        // Without `--key`, any line would do.
+        if options.columns.keys.is_empty() {
+            break;
         }
     }
-    None
+    header.map(|(at, _)| at)
+}
+
+/// Returns whether the earlier of two rows with the columns of `--key` is only a title.
+fn is_title_of(earlier: &[String], later: &[String]) -> bool {
+    // The first column of a header often has no name.
+    let further_count = |row: &[String]| row.iter().skip(1).filter(|name| !name.is_empty()).count();
+    // The second of two joined files can have more columns.
+    let is_extended = earlier.len() > 1 && later.starts_with(earlier);
+    further_count(earlier) < further_count(later) && !is_extended
 }
 
 fn named_delimiter(line: &str) -> Option<char> {
@@ -159,6 +190,7 @@ fn dialect_of(first: &str, named: Option<char>, options: &FormatOptions) -> io::
         escape: if is_cqlsh { Some(Escape::Backslash) } else { table.escape },
         is_cqlsh,
         keeps_returns: false,
+        has_spaces: false,
     })
 }
 

@@ -16,27 +16,36 @@ pub(super) enum Decimal {
 
 /// Returns whether a cell is a number with a comma that may be the decimal separator, or a list.
 pub(super) fn is_ambiguous(text: &str) -> bool {
-    text.contains(',')
-        && (json(text, Decimal::Comma).is_some()
-            || is_grouped_integer(text)
-            || has_decimal_comma(text))
+    let is_grouped_integer = || !text.contains('.') && json(text, Decimal::Point).is_some();
+    text.contains(',') && (json(text, Decimal::Comma).is_some() || is_grouped_integer())
 }
 
-/// Returns whether a cell is like `1,500`.
-pub(super) fn is_grouped_integer(text: &str) -> bool {
-    text.contains(',') && !text.contains('.') && json(text, Decimal::Point).is_some()
+/// Returns whether a cell has the other decimal separator than this one.
+pub(super) fn contradicts(text: &str, decimal: Decimal) -> bool {
+    let (other, separator) = match decimal {
+        Decimal::Point => (Decimal::Comma, ','),
+        Decimal::Comma => (Decimal::Point, '.'),
+    };
+    text.contains(separator) && json(text, other).is_some() && json(text, decimal).is_none()
 }
 
-/// Returns whether a cell is like `1,234.5`, which shows that commas separate thousands.
-pub(super) fn is_grouped_fraction(text: &str) -> bool {
-    text.contains(',') && text.contains('.') && json(text, Decimal::Point).is_some()
+/// Returns whether a cell is like `1.500`, whose point can separate decimals or thousands.
+pub(super) fn has_ambiguous_point(text: &str) -> bool {
+    text.contains('.')
+        && json(text, Decimal::Comma).is_some()
+        && json(text, Decimal::Point).is_some()
 }
 
-/// Returns whether a cell such as `12,50 €` has a decimal comma. It stays a string, but shows what
-/// `1.500` means in its table.
-fn has_decimal_comma(text: &str) -> bool {
-    let is_number = |decimal| json(without_unit(text), decimal).is_some();
-    is_number(Decimal::Comma) && !is_number(Decimal::Point)
+/// Returns whether a cell such as `12,50` or `EUR 12,50` seems to have a decimal comma.
+pub(super) fn has_decimal_comma(text: &str) -> bool {
+    // The commas in brackets separate items.
+    if !text.contains(',') || text.trim_start().starts_with(['[', '{']) {
+        return false;
+    }
+    let marks = ['.', ','];
+    let mut numbers = text.split(|c: char| !c.is_ascii_digit() && !marks.contains(&c));
+    json(text, Decimal::Comma).is_some()
+        || numbers.any(|number| contradicts(number.trim_matches(marks), Decimal::Point))
 }
 
 /// Returns a cell without its sign, its currency or a short unit after it.

@@ -21,8 +21,10 @@ pub(super) struct Dialect {
     pub(super) are_quotes_ambiguous: bool,
     pub(super) escape: Option<Escape>,
     pub(super) is_cqlsh: bool,
-    /// Whether a carriage return by itself is an ordinary character, as in a dump of MySQL.
+    /// Whether a carriage return by itself is an ordinary character, because lines end with LF.
     pub(super) keeps_returns: bool,
+    /// Whether spaces follow the delimiters, and so are no part of the cells.
+    pub(super) has_spaces: bool,
 }
 
 pub(super) struct TableReader<R> {
@@ -155,6 +157,9 @@ impl<R: BufRead> TableReader<R> {
         }
 
         self.at += 1;
+        while !self.is_cell_end(self.at) && self.row[self.at..].starts_with(b" ") {
+            self.at += 1;
+        }
         if self.is_cell_end(self.at) {
             Ok((cell, Blank::Quoted))
         } else {

@@ -23,6 +23,10 @@ fn a_table_as_people_save_it_gives_the_documents_of_the_clean_one() {
         (above("Who,,What,"), ""),
         (above("# Exported: 2027-01-05\n#TYPE System.Object"), ""),
         (above("sep=,"), ""),
+        (above("ID,,,"), ""),
+        (above("Bank,Any\nId,12345"), ""),
+        (clean.replace("y\"", "y\" "), ""),
+        (clean.replace("b,7", " b ,7"), ""),
         (above("Details,,Values,"), ""),
         (format!("\n\n{}", clean.replace('\n', ",\n,,,,\n")), ""),
         (format!("sep=;\r\nOrders, 2027\r\n{semicolons}"), ""),
@@ -47,7 +51,8 @@ fn a_cell_is_a_number_a_boolean_or_null_only_if_it_can_be_little_else() {
         ("1.500", "--decimal comma --type a=text", r#""1.500""#),
         ("1,500", "--decimal point", "1500"),
         ("1,500", "--decimal comma", "1.500"),
-        ("12,50", "--decimal point", r#""12,50""#),
+        ("12,50", "--decimal point --type a=text", r#""12,50""#),
+        ("12,50 €", "", r#""12,50 €""#),
         ("12,50", "--type a=text", r#""12,50""#),
         ("31.01.2024", "--decimal comma", r#""31.01.2024""#),
         ("$1,500", "", r#""$1,500""#),
@@ -67,14 +72,35 @@ fn a_cell_is_a_number_a_boolean_or_null_only_if_it_can_be_little_else() {
         (r#""NULL""#, "", r#""NULL""#),
         (r#"="01067""#, "", r#""01067""#),
         (r#""=""10115""""#, "", r#""10115""#),
-        (" indented", "", r#"" indented""#),
+        ("a\rb", "", r#""a\rb""#),
         ("a\rb", "--escape backslash", r#""a\rb""#),
     ] {
         assert_eq!(column(&[cell], options), [json], "{cell} {options}");
     }
-    assert_eq!(column(&["1,500", "1,234,567", "1,234.5"], ""), ["1500", "1234567", "1234.5"]);
+    assert_eq!(column(&["1.500", "$1,500", "[1,2]"], ""), ["1.500", r#""$1,500""#, r#""[1,2]""#]);
     assert_eq!(values("id,a,b\n1,,\"\"", "--null missing"), r#"{"id":1,"b":""}"#);
     assert!(converted("id\nTrue", "").unwrap().concat().starts_with(r#"{"key":"True""#));
+}
+
+#[test]
+fn the_first_lines_decide_about_spaces_line_ends_and_the_header_for_all_rows() {
+    for (text, options, expected) in [
+        (
+            "id,a,b\n1, Ada, \"X, y\"\n2, Bob, Z\n3, Cy,",
+            "",
+            r#"{"id":1,"a":"Ada","b":"X, y"}{"id":2,"a":"Bob","b":"Z"}{"id":3,"a":"Cy","b":null}"#,
+        ),
+        ("id,a,b\n1, \"Ada\" , x", "", r#"{"id":1,"a":"Ada","b":"x"}"#),
+        ("id,a,b\n1, x, y\n2,x,y", "", r#"{"id":1,"a":" x","b":" y"}{"id":2,"a":"x","b":"y"}"#),
+        ("id,a\r\n1,x\ry\r\n2,z\r\n", "", r#"{"id":1,"a":"x\ry"}{"id":2,"a":"z"}"#),
+        ("1,x\ry\n2,z\n", "--columns id,a", r#"{"id":1,"a":"x\ry"}{"id":2,"a":"z"}"#),
+        (",id\n0,a\n1,id", "", r#"{"1":0,"id":"a"}{"1":1,"id":"id"}"#),
+    ] {
+        assert_eq!(values(text, options), expected, "{text}");
+    }
+    assert!(converted("a,id,b\nAda, 1,x", "").unwrap().concat().starts_with(r#"{"key":"1""#));
+    assert!(values("id,a\n1,x\ry,z\n", "").starts_with("!3 columns"));
+    assert!(values("id,a\n1,x\nid,a,b\n2,y,z", "").starts_with(r#"{"id":1,"a":"x"}!3 columns"#));
 }
 
 #[test]
@@ -85,6 +111,14 @@ fn an_ambiguous_table_is_refused_with_the_place_and_the_option() {
         ("id,n\na,\"1,500\"", "", ["column `n`", "--decimal point"]),
         ("id;n;fee\na;1.500;12,50\u{a0}€", "", ["column `fee`", "--decimal comma"]),
         ("id;n;load\na;1.500;0,5 kg", "", ["column `load`", "--decimal comma"]),
+        ("id;p;n\na;12,50;1.500", "--type p=text", ["column `n`", "--decimal comma"]),
+        ("id;p;n\na;;1.500\nb;EUR 12,50;2", "", ["line 2, column `n`", "line 3, column `p`"]),
+        ("id;p;n\na;12,5kg;1\nb;;1.500", "", ["line 3, column `n`", "--decimal comma"]),
+        ("id;p;n\na;12,50 Euro;1.500", "--type n=number", ["column `n`", "--decimal comma"]),
+        ("id;n;list\na;1,234.5;101,102,103", "", ["column `list`", "--type list=text"]),
+        ("id;n\na;12,50", "--decimal point", ["column `n`", "another decimal separator"]),
+        ("id;n\na;12.50", "--decimal comma", ["column `n`", "another decimal separator"]),
+        ("key,written_at,value,a\nk,,,", "--key key --null missing", ["`value`", "records"]),
         ("id;n\na;1,234.5\nb;12,50", "", ["line 3, column `n`", "--decimal comma"]),
         ("// 2027\n\n[{\"id\":1}]", "", ["line 3 begins as JSON", "--skip-lines 2"]),
         ("key,written_at,\"\"\nk,,1", "--key key", ["column `3`", "--columns"]),
@@ -151,6 +185,18 @@ fn an_export_that_a_spreadsheet_has_saved_again_keeps_its_values() {
     for text in [quoted, text.replace('\n', ";\n")] {
         assert_eq!(converted(&text, "--key key --decimal comma").unwrap().concat(), record);
     }
+}
+
+#[test]
+fn the_strings_of_an_export_do_not_make_its_numbers_ambiguous() {
+    let text = "key,written_at,n,say\nk,,1.500,\"12,50\"";
+    assert_eq!(values(text, "--key key"), r#"{"n":1.500,"say":"12,50"}"#);
+}
+
+#[test]
+fn an_export_of_0_3_0_keeps_its_strings_with_quotes_around_the_first_name() {
+    let text = "\"key\",written_at,a,b\nk,,'=x;'=y,[1]";
+    assert_eq!(values(text, "--key key --type b=text"), r#"{"a":"'=x;'=y","b":"[1]"}"#);
 }
 
 #[test]
