@@ -12,6 +12,7 @@
 mod apply;
 mod batches;
 mod chunk;
+mod collection;
 mod decoding;
 mod documents;
 mod expiry;
@@ -307,9 +308,11 @@ fn report(args: &Args, counts: &LineCounts, out: &mut Output) -> Result<(), Fail
     if failed == 0 {
         Ok(())
     } else {
+        // A header and empty lines do not count.
+        let tried = imported + skipped + expired + obsolete + failed;
         Err(Failure::new(
             IMPORT,
-            format!("{failed} of {} could not be imported", plural(lines, "line")),
+            format!("{failed} of {} could not be imported", plural(tried, "line")),
         ))
     }
 }

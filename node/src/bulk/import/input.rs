@@ -12,7 +12,7 @@ use shoal_server::os::private_files;
 use super::formats::{self, LineForm};
 use super::lines::Hashing;
 use super::notes::InputNotes;
-use super::{Args, decoding};
+use super::{Args, collection, decoding};
 use crate::connection::session_file::state_dir;
 use crate::terminal::failure::{Failure, INPUT};
 use crate::terminal::progress;
@@ -61,7 +61,13 @@ impl Input {
         let notes = InputNotes::default();
         let lines = decoding::text(bytes, args.input.encoding)
             .and_then(|text| formats::lines(text, &args.input, &notes));
-        let (lines, form) = lines.map_err(|error| unreadable(args, &error))?;
+        let (mut lines, form) = lines.map_err(|error| unreadable(args, &error))?;
+        // The rows of `--key` name no collection.
+        if let Some(name) = &args.collection
+            && args.input.columns.keys.is_empty()
+        {
+            lines = collection::checked(lines, form, name.clone());
+        }
         Ok(Self { lines, form, notes })
     }
 }

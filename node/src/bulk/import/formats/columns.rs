@@ -137,8 +137,8 @@ impl ColumnType {
         }
         let field = |kind: &str, value: Value| json!({ "type": kind, "value": value }).to_string();
         let truth = match text.to_ascii_lowercase().as_str() {
-            "true" | "t" | "yes" | "1" => Ok(true),
-            "false" | "f" | "no" | "0" => Ok(false),
+            "true" | "t" | "yes" | "wahr" | "1" => Ok(true),
+            "false" | "f" | "no" | "falsch" | "0" => Ok(false),
             _ => Err("true, false, yes, no, 1 or 0"),
         };
         Ok(match self {

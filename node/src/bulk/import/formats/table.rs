@@ -177,7 +177,12 @@ struct Table<I> {
 impl<I: Iterator<Item = io::Result<TableRow>>> Table<I> {
     fn next(&mut self) -> io::Result<Option<InputRow>> {
         loop {
-            let Some((line, cells)) = self.rows.next()? else { return Ok(None) };
+            let Some((line, cells)) = self.rows.next()? else {
+                if self.spelling.origin == TableOrigin::Unknown {
+                    std::mem::take(&mut self.separators).note_doubts(&self.notes);
+                }
+                return Ok(None);
+            };
             let cells = match cells.and_then(|cells| check_width(cells, self.columns.len())) {
                 Ok(cells) => cells,
                 Err(reason) => return Ok(Some((line, Err(reason)))),
@@ -189,6 +194,8 @@ impl<I: Iterator<Item = io::Result<TableRow>>> Table<I> {
             }
             if self.spelling.origin == TableOrigin::Unknown {
                 self.note_doubts(line, &cells);
+            } else if self.spelling.origin == TableOrigin::Cqlsh {
+                self.note_long_integers(line, &cells);
             }
             return Ok(Some((line, self.record(line, &cells)?.map(Some))));
         }
@@ -259,6 +266,18 @@ impl<I: Iterator<Item = io::Result<TableRow>>> Table<I> {
             .map_err(|reason| ambiguous(&reason))
     }
 
+    /// Notes a `bigint` or `varint` of Cassandra that becomes a string.
+    fn note_long_integers(&self, line: u64, cells: &[TableCell]) {
+        let is_long = |(TableCell(text, _), column): (&TableCell, &TableColumn)| {
+            column.kind.is_none()
+                && !text.contains(['e', 'E'])
+                && numbers::json(text, Decimal::Point).is_some_and(|json| numbers::is_code(&json))
+        };
+        if cells.iter().zip(&self.columns).any(is_long) {
+            self.notes.add(line, LONG_INTEGER);
+        }
+    }
+
     /// Notes what is read as it stands, but may be meant otherwise.
     fn note_doubts(&self, line: u64, cells: &[TableCell]) {
         let is_total = |(TableCell(text, _), column): (&TableCell, &TableColumn)| {
@@ -308,4 +327,5 @@ fn delimiter(text: &str) -> Result<String, &'static str> {
 pub(super) const DELIMITERS: [char; 4] = ['\t', '|', ';', ','];
 const TOTALS: [&str; 5] = ["total", "totals", "subtotal", "grand total", "sum"];
 const KEPT_APOSTROPHE: &str = "the apostrophe before a formula stays; it is removed only if the header begins as that of an export, with `key,written_at`";
+const LONG_INTEGER: &str = "a whole number of more than 15 digits becomes a string; --type COLUMN=number keeps it a number";
 const NULL_OR_MISSING: &str = "in an export, an empty cell can be null or a missing field; choose --null unquoted or --null missing";

@@ -168,6 +168,22 @@ fn a_misspelt_collection_or_field_replaces_no_file() {
 }
 
 #[test]
+fn an_import_into_another_collection_does_not_replace_the_source_of_its_export() {
+    let dev = Dev::start_one();
+    let ok = |command: &str| run(&dev, command).ok();
+    ok(r#"put docs/orders/1 {"n":1} --document"#);
+    let value = || plain_rows(&dev, "docs/orders")[0]["value"]["n"].clone();
+    ok("export docs/orders --output old");
+    ok(r#"patch docs/orders/1 {"n":2}"#);
+
+    let refused = run(&dev, "import docs old --collection scratch");
+    assert!(refused.err.contains("--collection applies to no record"), "{refused:?}");
+    assert_eq!(value(), 2);
+    ok("import docs old --collection orders");
+    assert_eq!(value(), 1);
+}
+
+#[test]
 fn fields_that_end_with_their_document_do_so_in_a_copy_of_any_kind() {
     let dev = Dev::start_one();
     let ok = |command: &str| run(&dev, command).ok();

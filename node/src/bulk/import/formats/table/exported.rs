@@ -115,7 +115,7 @@ impl ExportedTable {
             && options.type_of(first).is_none()
         {
             return Err(format!(
-                "column `{first}` can be a field, or a value that is no object; --type {first}=TYPE makes it a field, and records keep all values"
+                "column `{first}` can be a field, or a value that is no object; export again without --csv, because records keep all values, or make it a field with --type {first}=TYPE"
             ));
         }
 

@@ -29,13 +29,6 @@ pub(super) fn contradicts(text: &str, decimal: Decimal) -> bool {
     text.contains(separator) && json(text, other).is_some() && json(text, decimal).is_none()
 }
 
-/// Returns whether a cell is like `1.500`, whose point can separate decimals or thousands.
-pub(super) fn has_ambiguous_point(text: &str) -> bool {
-    text.contains('.')
-        && json(text, Decimal::Comma).is_some()
-        && json(text, Decimal::Point).is_some()
-}
-
 /// Returns whether a cell such as `12,50` or `EUR 12,50` seems to have a decimal comma.
 pub(super) fn has_decimal_comma(text: &str) -> bool {
     // The commas in brackets separate items.

@@ -65,6 +65,7 @@ fn a_cell_is_a_number_a_boolean_or_null_only_if_it_can_be_little_else() {
         ("1234567890123456", "", r#""1234567890123456""#),
         ("555 123", "", r#""555 123""#),
         ("True", "--type a=text", r#""True""#),
+        ("FALSCH", "--type a=bool", "false"),
         ("NULL", "", "null"),
         ("NULL", "--type a=number", "null"),
         ("NULL", "--type a=text", r#""NULL""#),
@@ -116,6 +117,7 @@ fn an_ambiguous_table_is_refused_with_the_place_and_the_option() {
         ("id;p;n\na;12,5kg;1\nb;;1.500", "", ["line 3, column `n`", "--decimal comma"]),
         ("id;p;n\na;12,50 Euro;1.500", "--type n=number", ["column `n`", "--decimal comma"]),
         ("id;n;list\na;1,234.5;101,102,103", "", ["column `list`", "--type list=text"]),
+        ("id;n\na;1.250.000\nb;1.500", "", ["line 3, column `n`", "`1.250.000`"]),
         ("id;n\na;12,50", "--decimal point", ["column `n`", "another decimal separator"]),
         ("id;n\na;12.50", "--decimal comma", ["column `n`", "another decimal separator"]),
         ("key,written_at,value,a\nk,,,", "--key key --null missing", ["`value`", "records"]),
@@ -146,9 +148,13 @@ fn lines_that_are_left_out_or_doubtful_are_noted() {
         ("id,n\na,1\nTotal,1", "row 3: this row looks like a total"),
         ("id,n\na,x\\\\ny", "--format cqlsh"),
         ("id,n\na,'=1", "row 2: the apostrophe"),
+        ("id;n\na;250\nb;1.500\nc;2.000", "row 3: three digits follow each point"),
     ] {
         assert!(notes_of(text, "--key id").contains(note), "{text}");
     }
+    assert_eq!(notes_of("id;n;ip\na;1.500;192.168.100.200\nb;2.5;", "--key id"), "");
+    let long = "id,n\na,1234567890123456";
+    assert!(notes_of(long, "--key id --format cqlsh").contains("--type COLUMN=number"));
     assert_eq!(values("id\nid\n", ""), r#"{"id":"id"}"#);
 }
 
