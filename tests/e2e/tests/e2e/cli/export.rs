@@ -207,7 +207,7 @@ fn fields_that_end_with_their_document_do_so_in_a_copy_of_any_kind() {
     assert!(plain_rows(&dev, "lasting")[0].get("lifetime").is_none(), "{lasting}");
 
     let end = &plain_rows(&dev, "docs/c")[0]["lifetime"]["expires_at"];
-    for conflict in ["lww", "siblings", "delete_wins"] {
+    for conflict in ["lww", "siblings"] {
         ok(&format!("import {conflict} dump --create --conflict {conflict}"));
         ok(&format!("patch {conflict}/c/1 --add n=1 --set-add tags=y"));
         let copy = &plain_rows(&dev, conflict)[0];

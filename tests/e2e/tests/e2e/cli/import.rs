@@ -95,7 +95,12 @@ pub(super) fn merged_records(has_siblings: bool) -> Vec<Value> {
 fn type_conflicts_siblings_and_wide_documents_are_imported_in_their_order() {
     let dev = Dev::start_one();
     for conflict in ["siblings", "lww", "delete_wins"] {
-        let records = merged_records(conflict == "siblings");
+        let mut records = merged_records(conflict == "siblings");
+        if conflict == "delete_wins" {
+            for document in records.iter_mut().filter_map(|record| record.get_mut("document")) {
+                document["ends_fields"] = json!(true);
+            }
+        }
         let lines: Vec<String> = records.iter().map(Value::to_string).collect();
         let file = dev.place.write("records.ndjson", &lines.join("\n"));
         for options in [&[][..], &["--documents"]] {
