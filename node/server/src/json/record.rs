@@ -6,8 +6,8 @@
 //! The other types have only `value`: `{"json": [elements]}` for a set, a number for a counter,
 //! true or false for a flag. For a map it is an object with `{type, value(s)}` for each field, or a
 //! list of those if concurrent writes left several types.
-//! A map can have `document: {expires_at}`, the lifetime of the document itself. With `ends_fields`,
-//! all fields end with the document, as under `delete_wins`.
+//! A map can have `document: {expires_at}`, the lifetime of the document itself. With
+//! `ends_fields`, all fields end with the document, as under `delete_wins`.
 //! Names that are not UTF-8 are `{"base64": ...}`, and so are a set's bytes.
 //! Units: `expires_at` in milliseconds since 1970.
 //! Invariants: JSON values keep their bytes when they are read and written. Unknown members are

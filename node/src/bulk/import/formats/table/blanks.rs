@@ -1,4 +1,5 @@
-//! Decides what the empty cells of a table mean, and its cells `{}`. That depends on the other rows.
+//! Decides what the empty cells of a table mean, and its cells `{}`. That depends on the other
+//! rows.
 //!
 //! Shape: an empty cell can be written as `""`, as nothing, or as `\N` (`Blank`). If a table uses
 //! several of these, the last one in that order means null, and the others mean an empty text. `{}`
