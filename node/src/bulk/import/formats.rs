@@ -137,7 +137,14 @@ pub(super) fn lines(
     let format = match options.format.unwrap_or_else(|| guess(&first, options)) {
         // NDJSON is split at line feeds. The reader of JSON takes any line ends.
         InputFormat::Ndjson if head.ends_with(b"\r") => InputFormat::Json,
-        format => format,
+        format @ (InputFormat::Ndjson
+        | InputFormat::Json
+        | InputFormat::Csv
+        | InputFormat::Tsv
+        | InputFormat::Cqlsh
+        | InputFormat::Dynamodb
+        | InputFormat::Couchdb
+        | InputFormat::Mongodb) => format,
     };
     if matches!(format, InputFormat::Csv | InputFormat::Tsv | InputFormat::Cqlsh) {
         let rows = table::records(Cursor::new(head).chain(text), options, notes)?;
