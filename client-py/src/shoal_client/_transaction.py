@@ -14,9 +14,8 @@ from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
-from ._admission import never_sent
 from ._atomic import with_atomic_paths
-from ._calls import Await, Call, hold
+from ._calls import Await, Call, hold, never_sent
 from ._cluster.cluster import Cluster
 from ._cluster.request import Request
 from ._contention import Contention, NodeTurn, conflict, most_confined
