@@ -1,7 +1,7 @@
 # Images of Shoal. `docker compose up --build` builds `runtime` from source. `prebuilt` takes the
 # program from dist/shoal instead. It is placed before `build`, because Docker's classic builder
 # runs all stages above the requested one. The program contains the browser client.
-ARG RUST_IMAGE=rust:1.95-bookworm
+ARG RUST_IMAGE=rust:1.100-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
 FROM ${RUNTIME_IMAGE} AS certificates

@@ -212,6 +212,10 @@ fn is_untrusted(reason: &str) -> bool {
 
 /// Returns the TLS provider: ring with TLS 1.3, AES-128 first, as nodes prefer it.
 fn provider() -> Arc<CryptoProvider> {
+    #[expect(
+        deprecated,
+        reason = "the other provider would bring a second library of cryptography"
+    )]
     let mut provider = rustls::crypto::ring::default_provider();
     provider
         .cipher_suites

@@ -6,8 +6,8 @@ runs:
     - name: Install Rust
       shell: bash
       run: |
-        rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt --no-self-update
-        rustup default 1.95
+        rustup toolchain install 1.100 --profile minimal --component clippy,rustfmt --no-self-update
+        rustup default 1.100
         echo CARGO_INCREMENTAL=0 >>"$GITHUB_ENV"
 
     - uses: actions/setup-node@v6

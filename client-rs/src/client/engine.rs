@@ -165,7 +165,7 @@ pub(super) struct Failure {
     pub(super) give_up: GiveUp,
     /// Whether two attempts were in flight at the same time.
     pub(super) was_hedged: bool,
-    connect: Option<DialError>,
+    connect: Option<Box<DialError>>,
     /// Whether the client was closed.
     is_closed: bool,
 }
@@ -184,7 +184,7 @@ impl Failure {
         if self.is_closed {
             return Error::Closed;
         }
-        match (response, self.connect) {
+        match (response, self.connect.map(|error| *error)) {
             (Some(response), _) => Error::Request(response),
             (None, _) if self.give_up.sent => Error::Timeout,
             (None, Some(error @ DialError::Untrusted { .. })) => {
@@ -498,7 +498,7 @@ impl Engine {
                 }
                 Step::GiveUp(give_up) => {
                     self.note_silence(&open, now);
-                    let connect = self.pool.failure();
+                    let connect = self.pool.failure().map(Box::new);
                     let is_closed = self.pool.is_closed();
                     return Err(Failure { give_up, was_hedged, connect, is_closed });
                 }

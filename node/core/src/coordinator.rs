@@ -146,7 +146,7 @@ pub(crate) struct RunningOp<T> {
     /// When one of its replica requests was last reported as in progress.
     progress_at: Option<Instant>,
     /// The ids of its open replica requests in ascending order, and those of some completed ones.
-    request_ids: SmallVec<[RequestId; 4]>,
+    request_ids: SmallVec<RequestId, 4>,
     /// Whether the operation is counted in `lingering_count`.
     lingers: bool,
     /// Whether it is a write that goes on after its client's deadline.

@@ -393,6 +393,10 @@ fn server_config(
 /// is excluded: with it, any client could make a node spend more than a millisecond on each
 /// handshake. X25519 and P-256 take a tenth of that.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
+    #[expect(
+        deprecated,
+        reason = "the other provider would bring a second library of cryptography"
+    )]
     let mut provider = rustls::crypto::ring::default_provider();
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
     provider

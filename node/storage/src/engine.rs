@@ -129,6 +129,12 @@ fn failed(error: impl Into<redb::Error>) -> StoreFailure {
     }
 }
 
+impl From<redb::BackendError> for StoreFailure {
+    fn from(error: redb::BackendError) -> Self {
+        io::Error::from(error).into()
+    }
+}
+
 impl From<io::Error> for StoreFailure {
     fn from(error: io::Error) -> Self {
         if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {

@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 /// The place of an object in a store, as bytes that sort in row order. Short keys, which are most,
 /// are stored inline, so that searching a large map reads no other memory for each comparison.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RowKey(SmallVec<[u8; INLINE_BYTES]>);
+pub struct RowKey(SmallVec<u8, INLINE_BYTES>);
 
 impl RowKey {
     /// Creates the key of `place`, which belongs to `partition`.
@@ -31,7 +31,7 @@ impl RowKey {
             SmallVec::with_capacity(HEAD_BYTES + place.collection.len() + 2 + place.key.len());
         push_head(&mut bytes, partition, place.keyspace);
         push_escaped(&mut bytes, &place.collection);
-        bytes.extend_from_slice(&place.key);
+        bytes.extend_from_slice_copy(&place.key);
         Self(bytes)
     }
 
@@ -114,7 +114,7 @@ impl RowKey {
 impl Clone for RowKey {
     /// Copies the bytes at once. The derived function would copy them one by one.
     fn clone(&self) -> Self {
-        Self(SmallVec::from_slice(&self.0))
+        Self(SmallVec::from(&self.0[..]))
     }
 }
 
@@ -141,14 +141,14 @@ impl RowRange {
     /// Returns the rows that `scan` asks for. Empty if its `after` is beyond the end.
     #[must_use]
     pub fn of(scan: &PeerScan) -> Self {
-        let mut prefix = SmallVec::<[u8; INLINE_BYTES]>::with_capacity(HEAD_BYTES);
+        let mut prefix = SmallVec::<u8, INLINE_BYTES>::with_capacity(HEAD_BYTES);
         push_head(&mut prefix, scan.partition, scan.keyspace);
         let subtree = scan.subtree.as_ref().map(|root| Bytes::from(subtree_scope(&prefix, root)));
         if let Some(collection) = &scan.collection {
             push_escaped(&mut prefix, collection);
-            prefix.extend_from_slice(&scan.prefix);
+            prefix.extend_from_slice_copy(&scan.prefix);
         } else if let Some(scope) = &subtree {
-            prefix = SmallVec::from_slice(scope);
+            prefix = SmallVec::from(&scope[..]);
         }
         let row = |collection: &Bytes, key: &Bytes| {
             let place =
@@ -285,9 +285,9 @@ pub(crate) fn split_partition(key: &[u8]) -> Option<(Partition, &[u8])> {
     key.split_first_chunk().map(|(partition, rest)| (decode_partition(*partition), rest))
 }
 
-fn push_head(bytes: &mut SmallVec<[u8; INLINE_BYTES]>, partition: Partition, keyspace: KeyspaceId) {
-    bytes.extend_from_slice(&encode_partition(partition));
-    bytes.extend_from_slice(&keyspace.0.to_be_bytes());
+fn push_head(bytes: &mut SmallVec<u8, INLINE_BYTES>, partition: Partition, keyspace: KeyspaceId) {
+    bytes.extend_from_slice_copy(&encode_partition(partition));
+    bytes.extend_from_slice_copy(&keyspace.0.to_be_bytes());
 }
 
 /// Appends a part of a key, such that keys sort by this part before the following ones.

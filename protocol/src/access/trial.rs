@@ -221,7 +221,7 @@ impl<'a> TrialWrite<'a> {
         }
 
         let mut places =
-            vec![(&self.content, Some(&self.before.body).filter(|_| !self.is_absent(self.before)))];
+            vec![(&self.content, (!self.is_absent(self.before)).then_some(&self.before.body))];
         while let Some((new, old)) = places.pop() {
             let is_allowed = |end: Option<WallTime>| {
                 let has_it = |old: &Body| {

@@ -51,7 +51,7 @@ pub(super) struct KeyQueue<T> {
     first_deadline: Option<Instant>,
     pub(super) permit: RoundPermit,
     /// The tenants in whose queues the key stands, in order of their ids.
-    queues: SmallVec<[Tenant; 2]>,
+    queues: SmallVec<Tenant, 2>,
     /// The present phase of the running round.
     pub(super) poll: Option<Poll>,
     pub(super) retries: Retries,

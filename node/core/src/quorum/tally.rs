@@ -60,7 +60,7 @@ pub(crate) enum QuorumVerdict {
 pub(super) type Quorum = (Nodes, u8);
 
 /// A few different nodes, in any order.
-type Nodes = SmallVec<[NodeId; 4]>;
+type Nodes = SmallVec<NodeId, 4>;
 
 /// Counting responses.
 impl Tally {
@@ -246,7 +246,7 @@ impl Choice {
     ///
     /// Not generic, because each caller would compile its own copy of the sort.
     fn deciding(&self, counts: &dyn Fn(&NodeId) -> bool) -> &Quorum {
-        let mut quorums: SmallVec<[&Quorum; 4]> = self.quorums.iter().collect();
+        let mut quorums: SmallVec<&Quorum, 4> = self.quorums.iter().collect();
         quorums.sort_by_key(|quorum| -surplus(quorum, counts));
         quorums[self.needed - 1]
     }

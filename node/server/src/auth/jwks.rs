@@ -100,6 +100,10 @@ pub fn is_loopback(url: &Url) -> bool {
 /// The URL needs CA certificates, and the machine has none.
 pub fn client(url: &Url) -> reqwest::Result<Client> {
     // An error only says that a provider is installed already.
+    #[expect(
+        deprecated,
+        reason = "the other provider would bring a second library of cryptography"
+    )]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let builder = Client::builder().redirect(redirect::Policy::none()).user_agent(USER_AGENT);
     let builder = if is_loopback(url) { builder.no_proxy() } else { builder };

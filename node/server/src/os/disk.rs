@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use redb::StorageBackend;
 use redb::backends::FileBackend;
+use redb::{BackendError, StorageBackend};
 use shoal_storage::StoreFailure;
 use shoal_storage::engine::wal::{BLOCK_BYTES, Blocks};
 use shoal_storage::engine::{Disk, FileDoubts, META_FILE, OpenError, WalMode, check_format};
@@ -191,26 +191,26 @@ impl WalFile {
             WalMode::Direct => open_direct(path)?,
             WalMode::Synced => open_writable(path)?,
         };
-        let file = FileBackend::new(file).map_err(io::Error::other)?;
+        let file = FileBackend::new(file);
         Ok(Self { file, wal_mode, is_unsynced: AtomicBool::new(true) })
     }
 }
 
 impl StorageBackend for WalFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.is_unsynced.store(true, Ordering::Relaxed);
         self.file.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         if self.is_unsynced.load(Ordering::Relaxed) {
             self.file.sync_data()?;
             self.is_unsynced.store(false, Ordering::Relaxed);
@@ -218,7 +218,7 @@ impl StorageBackend for WalFile {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if self.wal_mode == WalMode::Synced {
             self.is_unsynced.store(true, Ordering::Relaxed);
         }
@@ -231,7 +231,7 @@ impl StorageBackend for WalFile {
 fn probe(directory: &Path) -> WalMode {
     let path = directory.join(PROBE_FILE);
     let block = Blocks::zeroed(BLOCK_BYTES);
-    let written = WalFile::open(&path, WalMode::Direct).and_then(|file| file.write(0, &block));
+    let written = WalFile::open(&path, WalMode::Direct).and_then(|file| Ok(file.write(0, &block)?));
     // An error here is ignored: if it persists, the next file operation reports it.
     let _ = fs::remove_file(&path);
     if written.is_ok() { WalMode::Direct } else { WalMode::Synced }

@@ -162,7 +162,7 @@ mod tests {
     const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
     fn certificates(secrets: &str) -> WebCertificates {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::tls::provider();
         WebCertificates::new(ClusterSecrets::parse(secrets).unwrap(), provider)
     }
 

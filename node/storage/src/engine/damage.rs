@@ -38,7 +38,7 @@ pub fn give_up(disk: &impl Disk, error: &OpenError) -> Option<StoreFailure> {
     }
     if file_number(file).is_some() {
         // Without a marker, the next process finds the damage when it reads that page.
-        let _ = disk.open(&marker(file)).and_then(|marker| marker.sync_data());
+        let _ = disk.open(&marker(file)).and_then(|marker| Ok(marker.sync_data()?));
     }
     Some(StoreFailure::Unusable { file: file.clone(), reason: reason.clone() })
 }

@@ -52,36 +52,38 @@ pub(super) struct WatchedFile<F> {
 }
 
 impl<F> WatchedFile<F> {
-    fn noting<T>(&self, result: io::Result<T>) -> io::Result<T> {
-        result.inspect_err(|error| {
+    fn noting<T>(&self, result: Result<T, BackendError>) -> Result<T, BackendError> {
+        result.map_err(|error| {
+            let error = io::Error::from(error);
             self.doubts
                 .raise(&self.name, StoreFailure::from(io::Error::from(error.kind())).doubt());
+            error.into()
         })
     }
 }
 
 impl<F: StorageBackend> StorageBackend for WatchedFile<F> {
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.noting(self.file.read(offset, out))
     }
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.noting(self.file.set_len(len))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.noting(self.file.sync_data())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.noting(self.file.write(offset, data))
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.noting(self.file.close())
     }
 

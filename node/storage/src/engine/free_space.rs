@@ -164,7 +164,7 @@ impl FreeSpaceMonitor {
         if self.free_space == DiskSpace::None && self.ballast_bytes > whole / 4 {
             self.ballast_bytes = whole / 4;
             // A copy-on-write filesystem can be too full to shorten a file.
-            if disk.open(BALLAST_FILE).and_then(|file| file.set_len(whole / 4)).is_err() {
+            if disk.open(BALLAST_FILE).and_then(|file| Ok(file.set_len(whole / 4)?)).is_err() {
                 self.ballast_bytes = 0;
                 disk.remove(BALLAST_FILE)?;
             }
@@ -192,7 +192,7 @@ fn fill<D: Disk>(disk: &D, bytes: u64) -> io::Result<()> {
         file.write(at, &zeros[..piece])?;
         at += piece as u64;
     }
-    file.sync_data()
+    Ok(file.sync_data()?)
 }
 
 const BALLAST_FILE: &str = "ballast";

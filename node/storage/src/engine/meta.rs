@@ -92,7 +92,8 @@ impl Meta {
     /// Reads only the identity. It names the format, on which all other entries depend.
     pub(super) fn identity(&self) -> Result<StoreIdentity, StoreFailure> {
         let transaction = self.database.begin_read().map_err(failed)?;
-        let value = transaction.open_table(META).map_err(failed)?.get(IDENTITY).map_err(failed)?;
+        let table = transaction.open_table(META).map_err(failed)?;
+        let value = table.get(IDENTITY).map_err(failed)?;
         let body = value
             .as_ref()
             .and_then(|value| unseal(SealedKind::Meta, IDENTITY.as_bytes(), value.value()));

@@ -333,7 +333,7 @@ pub(super) fn rewrite<D: Disk>(disk: &D, name: &str, new: &str) -> Result<(), Op
                 to.write(offset, &buffer[..rest])?;
             }
         }
-        to.sync_data()
+        to.sync_data().map_err(io::Error::from)
     };
     copy().and_then(|()| disk.rename(new, name)).map_err(|error| OpenError::Disk(error.into()))
 }
@@ -448,7 +448,7 @@ fn warm<D: Disk>(disk: &D, name: &str) -> io::Result<()> {
     let file = disk.open(name)?;
     let mut buffer = vec![0; COPY_BYTES];
     (0..file.len()? / COPY_BYTES as u64)
-        .try_for_each(|step| file.read(step * COPY_BYTES as u64, &mut buffer))
+        .try_for_each(|step| Ok(file.read(step * COPY_BYTES as u64, &mut buffer)?))
 }
 
 pub(super) fn open_file<D: Disk>(
@@ -569,26 +569,26 @@ mod tests {
     }
 
     impl StorageBackend for FileHistory {
-        fn len(&self) -> io::Result<u64> {
+        fn len(&self) -> Result<u64, redb::BackendError> {
             Ok(self.0.lock().unwrap().last().unwrap().len() as u64)
         }
 
-        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
             let at = usize::try_from(offset).unwrap();
             out.copy_from_slice(&self.0.lock().unwrap().last().unwrap()[at..at + out.len()]);
             Ok(())
         }
 
-        fn set_len(&self, len: u64) -> io::Result<()> {
+        fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
             self.change(|content| content.resize(usize::try_from(len).unwrap(), 0));
             Ok(())
         }
 
-        fn sync_data(&self) -> io::Result<()> {
+        fn sync_data(&self) -> Result<(), redb::BackendError> {
             Ok(())
         }
 
-        fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), redb::BackendError> {
             let at = usize::try_from(offset).unwrap();
             self.change(|content| content[at..at + bytes.len()].copy_from_slice(bytes));
             Ok(())

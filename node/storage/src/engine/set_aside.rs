@@ -41,7 +41,7 @@ pub fn begin<D: Disk>(disk: &D, reserve_bytes: Option<u64>) -> Result<(), OpenEr
         .find(|number| !taken.contains(number))
         .ok_or(OpenError::SetAsideTooOften)?;
     // Only a rename makes a new name durable.
-    disk.open(NEW_MARKER).and_then(|file| file.sync_data()).map_err(failed)?;
+    disk.open(NEW_MARKER).and_then(|file| Ok(file.sync_data()?)).map_err(failed)?;
     disk.rename(NEW_MARKER, &marker(number)).map_err(failed)
 }
 

@@ -165,7 +165,7 @@ impl Object {
                 field.register.iter().any(|(_, entry)| !entry.value.is_expired(wall))
             };
             patch.mark_additions(&|path| {
-                Some(end).filter(|_| !self.body.at(path).is_some_and(has_lifetime))
+                (!self.body.at(path).is_some_and(has_lifetime)).then_some(end)
             });
         }
         if operation.changes_fields() {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use shoal_storage::engine::{Disk, FileDoubts, WalMode};
 
 #[derive(Clone, Debug, Default)]
@@ -39,7 +39,7 @@ impl Disk for MemoryDisk {
     }
 
     fn len(&self, name: &str) -> io::Result<u64> {
-        self.open(name)?.len()
+        Ok(self.open(name)?.len()?)
     }
 
     fn allocated_bytes(&self, name: &str) -> io::Result<u64> {
@@ -83,16 +83,16 @@ impl Disk for MemoryDisk {
 }
 
 impl StorageBackend for MemoryFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(locked(&self.0).len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         out.copy_from_slice(&locked(&self.0)[offset as usize..][..out.len()]);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         // Without optimization, `resize` would take most of the target's time.
         let mut content = locked(&self.0);
         content.append(&mut vec![0; len as usize]);
@@ -100,11 +100,11 @@ impl StorageBackend for MemoryFile {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         locked(&self.0)[offset as usize..][..data.len()].copy_from_slice(data);
         Ok(())
     }

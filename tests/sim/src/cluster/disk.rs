@@ -562,10 +562,16 @@ mod tests {
     fn a_full_disk_refuses_to_grow_but_accepts_writes_that_fit() {
         let (disk, file) = written();
         disk.set_space(Space::Reserve(5000));
-        assert_eq!(file.set_len(6000).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(
+            io::Error::from(file.set_len(6000).unwrap_err()).kind(),
+            io::ErrorKind::StorageFull
+        );
         file.set_len(5000).unwrap();
         disk.set_space(Space::Write(4096));
-        assert_eq!(file.write(4000, &[1; 100]).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(
+            io::Error::from(file.write(4000, &[1; 100]).unwrap_err()).kind(),
+            io::ErrorKind::StorageFull
+        );
         file.write(3000, &[1; 100]).unwrap();
     }
 }

@@ -89,7 +89,7 @@ impl Key {
     pub(super) fn removal(&self, dice: &mut Dice, seen: Items) -> Change {
         let kind = self.draw_field(dice);
         let all = seen & self.items_of[kind as usize];
-        let first = all & all.wrapping_neg();
+        let first = all.isolate_lowest_one();
         let (operation, removes) = match kind {
             _ if dice.percent(40) => return Self::deletion(seen),
             Kind::Set if dice.percent(70) => {

@@ -15,7 +15,6 @@ use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::index::IndexEntry;
 use shoal_protocol::peer::{PeerResponse, RangeSummary, Refusal};
 use shoal_protocol::sorted::SortedMap;
-use smallvec::smallvec;
 
 use super::copies::Content;
 use super::lists::List;
@@ -113,7 +112,7 @@ impl Feeds {
         plan: &QueryPlan,
     ) {
         if let Some(reader) = self.list.reader {
-            self.tally = Tally::new(vec![(smallvec![reader], 1)]);
+            self.tally = Tally::new(vec![([reader].into(), 1)]);
             self.candidates = vec![reader];
             return;
         }

@@ -388,8 +388,9 @@ impl GroupTask {
     fn confirm(&mut self, cx: &mut TaskContext<'_>, mut listed: ListedGroups) {
         self.entries_count = listed.noted.len();
         let end = listed.noted.len().min(listed.read_count + ROWS_IN_FLIGHT);
-        for index in std::mem::replace(&mut listed.requested_count, end)..end {
-            let key = Group::key(listed.noted[index].0);
+        let start = std::mem::replace(&mut listed.requested_count, end);
+        for (index, noted) in listed.noted.iter().enumerate().take(end).skip(start) {
+            let key = Group::key(noted.0);
             RowRequest { index, key, is_optional: true, ..RowRequest::default() }.start(cx);
         }
         if listed.read_count < end {

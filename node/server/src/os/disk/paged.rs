@@ -47,7 +47,7 @@ thread_local! {
 impl PagedFile {
     pub(super) fn new(file: File) -> io::Result<Self> {
         advise(&file, None);
-        let backend = FileBackend::new(file.try_clone()?).map_err(io::Error::other)?;
+        let backend = FileBackend::new(file.try_clone()?);
         Ok(Self { backend, file, expected_waits: AtomicU32::new(0) })
     }
 }
@@ -71,7 +71,7 @@ impl SequentialReads {
 }
 
 impl StorageBackend for PagedFile {
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let expected_waits = self.expected_waits.load(Ordering::Relaxed);
 
         // This read will probably wait for the disk, so let another thread go on with the queue.
@@ -95,23 +95,23 @@ impl StorageBackend for PagedFile {
         Ok(())
     }
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.backend.len()
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.backend.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.backend.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.backend.write(offset, data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.backend.close()
     }
 

@@ -20,6 +20,10 @@ struct CorrectingClient {
 
 pub(super) fn open_bucket(bucket: &str, filter: ListingFilter) -> object_store::Result<AmazonS3> {
     // An error only says that a provider is installed already.
+    #[expect(
+        deprecated,
+        reason = "the other provider would bring a second library of cryptography"
+    )]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut builder = AmazonS3Builder::from_env()
         .with_bucket_name(bucket)

@@ -266,8 +266,7 @@ pub(super) fn named_rows(
 
 /// Takes `bytes` from those that are `left`, and returns whether any were.
 fn spend(left: &AtomicUsize, bytes: usize) -> bool {
-    left.fetch_update(Relaxed, Relaxed, |left| (left > 0).then(|| left.saturating_sub(bytes)))
-        .is_ok()
+    left.try_update(Relaxed, Relaxed, |left| (left > 0).then(|| left.saturating_sub(bytes))).is_ok()
 }
 
 /// Most ranges that are fetched at once: several for each thread, because their lengths differ.

@@ -221,7 +221,7 @@ fn extract(
         (Bound::Included(removal.start), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
     let mut next = None;
     // Calling `remove` for each row would write the same page many times.
-    let mut rows = rows.extract_from_if::<&[u8], _>(range, removal.is_unwanted).map_err(failed)?;
+    let mut rows = rows.extract_if(range, removal.is_unwanted).map_err(failed)?;
     for row in rows.by_ref() {
         let (key, value) = row.map_err(failed)?;
         if is_full(key.value(), value.value())? {

@@ -7,7 +7,7 @@
 //! Invariant: a row that stays due is no unfinished work, so sweeps do not spin while its key has
 //! no majority.
 
-use redb::AccessGuard;
+use redb::{AccessGuard, ReadableTable};
 use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::time::WallTime;
 

@@ -100,9 +100,8 @@ pub(super) fn reset(
 ) -> Result<(), StoreFailure> {
     counts.floor = counts.floor.max(through);
     counts.feed_bytes = 0;
-    for entry in with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range))
-        .map_err(failed)?
-        .rev()
+    for entry in
+        with_range(&encode_partition(partition), |range| feed.range(range)).map_err(failed)?.rev()
     {
         let (key, value) = entry.map_err(failed)?;
         if !is_corrupt(SealedKind::Feed, key.value(), value.value()) {
@@ -195,7 +194,7 @@ pub(super) fn trim(
 
     if let Some(end) = last.map(|lsn| feed_key(partition, lsn)) {
         let range = (Bound::Included(start.as_slice()), Bound::Included(end.as_slice()));
-        tables.feed.retain_in::<&[u8], _>(range, |_, _| false).map_err(failed)?;
+        tables.feed.retain_in(range, |_, _| false).map_err(failed)?;
     }
     let written = put_counts(&mut tables.counts, partition, counts)?;
     if has_corrupt_key {
@@ -251,8 +250,8 @@ pub(super) fn oldest(
     feed: &impl ReadPairs,
     partition: Partition,
 ) -> Result<Option<Lsn>, StoreFailure> {
-    let mut entries = with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range))
-        .map_err(failed)?;
+    let mut entries =
+        with_range(&encode_partition(partition), |range| feed.range(range)).map_err(failed)?;
     Ok(entries.next().transpose().map_err(failed)?.and_then(|(key, _)| lsn_of(key.value())))
 }
 

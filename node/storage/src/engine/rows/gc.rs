@@ -7,6 +7,7 @@
 //! completely readable stays as it is. A rewritten row keeps its lsn, because no reader sees a
 //! difference, so the pass adds nothing to the feed.
 
+use redb::ReadableTable;
 use shoal_protocol::healing::Amount;
 use shoal_protocol::object::{Object, Purged};
 use shoal_protocol::time::Day;

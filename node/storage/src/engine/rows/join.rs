@@ -190,7 +190,7 @@ impl<'k, 'v> ExistingRow<'k, 'v> {
             return Ok(Self {
                 before: Totals::of_row(key, row.digest, row.size, row.partial),
                 facts: Some(RowFacts::of(key, row.size, Some(&object), row.ends_at)),
-                entries: indexes.entries(key, Some(&object).filter(|_| !row.partial)),
+                entries: indexes.entries(key, (!row.partial).then_some(&object)),
                 stored: Some(bytes),
                 object,
                 lsn: row.lsn,
@@ -260,7 +260,7 @@ impl<'k, 'v> ExistingRow<'k, 'v> {
         let totals = [before, Totals::of_row(key, digest, size, partial)];
         let facts = RowFacts::of(key, size, Some(&self.object), ends_at);
         let change = RowChange { key, lsn, facts_before, facts };
-        let entries = self.indexes.entries(key, Some(&self.object).filter(|_| !partial));
+        let entries = self.indexes.entries(key, (!partial).then_some(&self.object));
         let entries = EntryChanges::between(&self.entries, entries, self.stored.is_some());
         Ok(JoinedRow { value, size, weight: self.object.weight(), totals, change, entries })
     }

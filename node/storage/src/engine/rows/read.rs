@@ -6,6 +6,7 @@
 use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
+use redb::ReadableTable;
 use shoal_protocol::arena::Arena;
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{SUMMARY_WEIGHT_MAX, Summarizer};

@@ -41,7 +41,7 @@ impl RowsWriter {
 /// Lets a recount begin, or begin again.
 pub(super) fn begin(tables: &mut RowTables<'_>, partition: Partition) -> Result<(), StoreFailure> {
     with_range(&encode_partition(partition), |range| {
-        tables.row_counts.retain_in::<&[u8], _>(range, |key, _| key.len() == KEY_BYTES)
+        tables.row_counts.retain_in(range, |key, _| key.len() == KEY_BYTES)
     })
     .map_err(failed)?;
     put_cursor(tables, partition, &[])
@@ -119,10 +119,8 @@ fn finish(
         }
         false
     };
-    with_range(&encode_partition(partition), |range| {
-        tables.row_counts.retain_in::<&[u8], _>(range, take)
-    })
-    .map_err(failed)?;
+    with_range(&encode_partition(partition), |range| tables.row_counts.retain_in(range, take))
+        .map_err(failed)?;
 
     let mut sum = RowCounts::default();
     for (key, counts) in interim {

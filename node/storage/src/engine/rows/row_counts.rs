@@ -150,7 +150,7 @@ pub(super) fn read(
     prefix: &[u8],
     mut each: impl FnMut(Partition, KeyspaceId, RowCounts),
 ) -> Result<(), StoreFailure> {
-    for pair in with_range(prefix, |range| table.range::<&[u8]>(range)).map_err(failed)? {
+    for pair in with_range(prefix, |range| table.range(range)).map_err(failed)? {
         let (key, sealed) = pair.map_err(failed)?;
         if let Some(counts) = decode(key.value(), sealed.value())
             && let Some((partition, keyspace)) = key.value().split_first_chunk::<PARTITION_BYTES>()

@@ -10,6 +10,7 @@
 //! Invariant: a step changes nothing. It names suspects, which `repair_ranges` checks again.
 
 use bytes::Bytes;
+use redb::ReadableTable;
 use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::object::Object;
 

@@ -6,11 +6,12 @@
 
 use std::borrow::Borrow;
 use std::cell::{Cell, RefCell};
-use std::ops::{Bound, RangeBounds};
+use std::ops::Bound;
 
 use redb::{
-    AccessGuard, Cursor, CursorMut, Database, ExtractIf, Range, ReadableDatabase, ReadableTable,
-    ReadableTableMetadata, StorageError, Table, TableError, TableStats, WriteTransaction,
+    AccessGuard, Cursor, CursorMut, Database, ExtractIf, KeyRange, Range, ReadableDatabase,
+    ReadableTable, ReadableTableMetadata, StorageError, Table, TableError, TableStats,
+    WriteTransaction,
 };
 
 use crate::effect::StoreFailure;
@@ -207,22 +208,22 @@ impl<'txn> Bytes<'txn> {
         Ok(before)
     }
 
-    pub(super) fn retain_in<'a, K: Borrow<&'a [u8]> + 'a, F: FnMut(&[u8], &[u8]) -> bool>(
+    pub(super) fn retain_in<F: FnMut(&[u8], &[u8]) -> bool>(
         &mut self,
-        range: impl RangeBounds<K> + 'a,
+        range: impl KeyRange<Slice>,
         mut is_kept: F,
     ) -> Result<(), StorageError> {
         let changes = self.changes;
         self.table.retain_in(range, |key, value| !changes.removes(key, value, !is_kept(key, value)))
     }
 
-    pub(super) fn extract_from_if<'a, K: Borrow<&'a [u8]> + 'a, F: FnMut(&[u8], &[u8]) -> bool>(
+    pub(super) fn extract_if<F: FnMut(&[u8], &[u8]) -> bool>(
         &mut self,
-        range: impl RangeBounds<K> + 'a,
+        range: impl KeyRange<Slice>,
         mut is_unwanted: F,
     ) -> Extracted<'_, impl for<'f> FnMut(&'f [u8], &'f [u8]) -> bool> {
         let changes = self.changes;
-        self.table.extract_from_if(range, move |key, value| {
+        self.table.extract_if(range, move |key, value| {
             changes.removes(key, value, is_unwanted(key, value))
         })
     }
@@ -251,13 +252,7 @@ impl ReadableTable<Slice, Slice> for Bytes<'_> {
         self.table.get(key)
     }
 
-    fn range<'a, K>(
-        &self,
-        range: impl RangeBounds<K> + 'a,
-    ) -> Result<Range<'_, Slice, Slice>, StorageError>
-    where
-        K: Borrow<&'a [u8]> + 'a,
-    {
+    fn range(&self, range: impl KeyRange<Slice>) -> Result<Range<'_, Slice, Slice>, StorageError> {
         self.table.range(range)
     }
 

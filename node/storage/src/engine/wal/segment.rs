@@ -148,7 +148,7 @@ impl<F: StorageBackend> Unfinished<F> {
         clear_unfinished(disk)?;
         let file = disk.open_wal(NEW_FILE)?;
         let unfinished = Self { file, bytes, filled: 0 };
-        let sized = unfinished.file.set_len(bytes);
+        let sized = unfinished.file.set_len(bytes).map_err(io::Error::from);
         unfinished.remove_on_error(disk, sized)?;
         Ok(unfinished)
     }
@@ -170,7 +170,7 @@ impl<F: StorageBackend> Unfinished<F> {
         disk: &D,
         number: u64,
     ) -> Result<Segment, StoreFailure> {
-        let synced = self.write_zeros(self.bytes).and_then(|()| self.file.sync_data());
+        let synced = self.write_zeros(self.bytes).and_then(|()| Ok(self.file.sync_data()?));
         self.remove_on_error(disk, synced)?;
         let name = format!("{PREFIX}{number:06}");
         disk.rename(NEW_FILE, &name)?;

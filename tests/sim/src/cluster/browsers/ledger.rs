@@ -311,7 +311,7 @@ impl DataType {
     /// items of `shown`.
     fn draw(self, dice: &mut Dice, item: i64, shown: &View) -> (Operation, Option<Items>) {
         let all = items(shown);
-        let first = all & all.wrapping_neg();
+        let first = all.isolate_lowest_one();
         let add = Operation::CounterAdd { by: item };
         let insert = Operation::SetAdd { element: Element::Int(item) };
         let value = Value::json(item.to_string());

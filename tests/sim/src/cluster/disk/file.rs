@@ -31,19 +31,19 @@ impl Drop for SimFile {
 }
 
 impl StorageBackend for SimFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         let mut state = self.disk.state();
         state.alive()?;
         Ok(state.opened(self.number)?.seen.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let mut state = self.disk.state();
         state.alive()?;
         state.reads += 1;
         state.read_bytes += out.len() as u64;
         if state.faults.read_error_at == Some(state.reads) {
-            return Err(io::Error::other("simulated I/O error"));
+            return Err(io::Error::other("simulated I/O error").into());
         }
         let seen = &state.opened(self.number)?.seen;
         let from = index(offset);
@@ -54,22 +54,22 @@ impl StorageBackend for SimFile {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut state = self.disk.operate()?;
         if let Space::Reserve(bytes_max) = state.faults.space {
             let others = state.files.iter().filter(|(name, _)| **name != state.open[&self.number]);
             let others: u64 = others.map(|(_, content)| content.seen.len() as u64).sum();
             if others + len > bytes_max && len > state.opened(self.number)?.seen.len() as u64 {
-                return Err(io::ErrorKind::StorageFull.into());
+                return Err(io::Error::from(io::ErrorKind::StorageFull).into());
             }
         }
         let crashes = state.crashes_now();
         state.opened(self.number)?.change(Change::SetLen(len));
         state.dead = crashes;
-        state.alive()
+        Ok(state.alive()?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let operated = self.disk.barrier().map(drop);
         let mut state = self.disk.state();
         if operated.is_err() && !state.dead {
@@ -79,7 +79,7 @@ impl StorageBackend for SimFile {
         operated?;
         if state.crashes_now() {
             state.dead = true;
-            return state.alive();
+            return Ok(state.alive()?);
         }
         state.usage.syncs += 1;
         let content = state.opened(self.number)?;
@@ -89,21 +89,21 @@ impl StorageBackend for SimFile {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut state = self.disk.operate()?;
         if let Space::Write(offset_max) = state.faults.space
             && offset + data.len() as u64 > offset_max
         {
-            return Err(io::ErrorKind::StorageFull.into());
+            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
         let crashes = state.crashes_now();
         state.usage.bytes += data.len() as u64;
         state.opened(self.number)?.change(Change::Write { offset, bytes: data.to_vec() });
         state.dead = crashes;
-        state.alive()
+        Ok(state.alive()?)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         let name = self.name();
         self.disk.state().locked.remove(&name);
         Ok(())

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use shoal_storage::engine::wal::BLOCK_BYTES;
 
 use super::{SimFile, index};
@@ -13,24 +13,24 @@ use super::{SimFile, index};
 pub struct SimWalFile(pub(super) SimFile);
 
 impl StorageBackend for SimWalFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         in_blocks(offset, out)?;
         self.0.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.0.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.0.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         in_blocks(offset, data)?;
         self.0.write(offset, data)
     }

@@ -133,7 +133,7 @@ impl Files {
         let extent = Extent { partition: key(index, 0).partition(), keyspace: None };
         self.rig.store.drop_rows(extent, self.rig.store.synced(), &mut self.rig.out);
         self.rig.settle();
-        self.ledger.dropped.extend(Some(index).filter(|_| !self.rig.has_failed()));
+        self.ledger.dropped.extend((!self.rig.has_failed()).then_some(index));
     }
 
     fn sweep(&mut self) -> Compaction {

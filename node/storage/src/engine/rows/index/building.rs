@@ -157,7 +157,7 @@ impl IndexChunk {
             self.count = self.bounds.rows_max;
             return tables.remove_corrupt_entry(&key);
         }
-        tables.indexes.retain_in::<&[u8], _>(&prefix[..]..=&last[..], |_, _| false).map_err(failed)
+        tables.indexes.retain_in(&prefix[..]..=&last[..], |_, _| false).map_err(failed)
     }
 
     /// Adds the entries of the next rows.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::Range;
 
+use redb::ReadableTable;
 use shoal_protocol::id::Partition;
 use shoal_protocol::object::Object;
 

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 
+use redb::ReadableTable;
 use shoal_protocol::id::KeyspaceId;
 use zstd::zstd_safe::get_dict_id_from_frame;
 
@@ -85,8 +86,8 @@ impl Dictionary {
     ) -> Result<Vec<Self>, StoreFailure> {
         let mut all = Vec::new();
         for copy in COPIES {
-            for pair in with_range(&prefix(copy, keyspace), |range| table.range::<&[u8]>(range))
-                .map_err(failed)?
+            for pair in
+                with_range(&prefix(copy, keyspace), |range| table.range(range)).map_err(failed)?
             {
                 let (key, sealed) = pair.map_err(failed)?;
                 all.extend(Self::decode(key.value(), sealed.value()));
@@ -130,11 +131,8 @@ impl RowsWriter {
                 let start = prefix(copy, first);
                 let mut end = prefix(copy, last);
                 end.extend(u32::MAX.to_be_bytes());
-                for pair in snapshot
-                    .objects
-                    .dictionaries
-                    .range::<&[u8]>(&start[..]..=&end[..])
-                    .map_err(failed)?
+                for pair in
+                    snapshot.objects.dictionaries.range(&start[..]..=&end[..]).map_err(failed)?
                 {
                     let name = DictionaryName::decode(pair.map_err(failed)?.0.value());
                     found.extend(name.map(|name| name.keyspace).filter(|id| dropped.contains(id)));
@@ -148,7 +146,7 @@ impl RowsWriter {
                 let mut table = transaction.open_table(DICTIONARIES).map_err(failed)?;
                 COPIES.into_iter().try_for_each(|copy| {
                     with_range(&prefix(copy, keyspace), |range| {
-                        table.retain_in::<&[u8], _>(range, |_, _| false)
+                        table.retain_in(range, |_, _| false)
                     })
                     .map_err(failed)
                 })
@@ -164,8 +162,7 @@ impl RowsWriter {
         let snapshot = self.reader().snapshot();
         let table = &snapshot.objects.dictionaries;
         let last = std::mem::take(&mut self.codec.writing().checked);
-        let Some(pair) =
-            table.range::<&[u8]>((Excluded(&last[..]), Unbounded)).map_err(failed)?.next()
+        let Some(pair) = table.range((Excluded(&last[..]), Unbounded)).map_err(failed)?.next()
         else {
             return Ok(());
         };

@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use redb::ReadableTable;
 use shoal_protocol::id::KeyspaceId;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -126,9 +127,7 @@ impl Samples {
             from.partitions()?.into_iter().filter(|partition| !is_hint_partition(*partition))
         {
             let prefix = Extent { partition, keyspace: Some(keyspace) }.prefix();
-            for pair in
-                with_range(&prefix, |range| from.rows.range::<&[u8]>(range)).map_err(failed)?
-            {
+            for pair in with_range(&prefix, |range| from.rows.range(range)).map_err(failed)? {
                 let (key, value) = pair.map_err(failed)?;
                 if !self.add(from, key.value(), value.value())? {
                     return Ok(self.bytes >= self.wanted_bytes);

@@ -111,7 +111,7 @@ impl RowTables<'_> {
         let mut partitions: BTreeSet<_> =
             ends.iter().flatten().map(|(partition, _)| *partition).collect();
         // The corrupt key can have been the only entry of its partition.
-        for pair in self.counts.range::<&[u8]>((first, last)).map_err(failed)? {
+        for pair in self.counts.range((first, last)).map_err(failed)? {
             partitions.extend(
                 split_partition(pair.map_err(failed)?.0.value()).map(|(partition, _)| partition),
             );

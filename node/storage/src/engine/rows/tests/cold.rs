@@ -1,9 +1,8 @@
 //! Read-ahead on a cold disk, on which the first read of each page waits.
 
 use std::cell::RefCell;
-use std::io;
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use shoal_protocol::repair::{CutId, PageRequest};
 
 use super::*;
@@ -26,7 +25,7 @@ thread_local! {
 }
 
 impl StorageBackend for ColdDisk {
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         WAITS.with_borrow_mut(|waits| {
             if waits.cached.insert(offset) {
                 waits.pages += 1;
@@ -39,20 +38,20 @@ impl StorageBackend for ColdDisk {
         self.0.read(offset, out)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         WAITS.with_borrow_mut(|waits| waits.cached.insert(offset));
         self.0.write(offset, data)
     }
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.len()
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.0.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 }

@@ -42,6 +42,10 @@ pub(super) struct Post {
 pub(super) async fn relay(socket: std::net::UdpSocket, post: Post, tape: Tape) {
     let Issued { chain, key } =
         ClusterCa::derive(&secret(1)).unwrap().issue(Role::Node(post.node)).unwrap();
+    #[expect(
+        deprecated,
+        reason = "the other provider would bring a second library of cryptography"
+    )]
     let builder = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_protocol_versions(&[&version::TLS13]).unwrap();
     let mut tls = builder.with_no_client_auth().with_single_cert(chain, key).unwrap();

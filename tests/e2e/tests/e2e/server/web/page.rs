@@ -25,9 +25,7 @@ use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{WebSocketStream, client_async};
-use web_transport_proto::{
-    ConnectError, ConnectRequest, ConnectResponse, Frame as HttpFrame, Settings, VarInt,
-};
+use web_transport_proto::{ConnectRequest, ConnectResponse, Frame as HttpFrame, Settings, VarInt};
 
 use super::super::caller::{client_hello, secret};
 
@@ -250,10 +248,9 @@ pub(super) async fn webtransport(
         ConnectRequest::new(format!("https://{address}{path}").parse::<url::Url>().unwrap());
     let request = request.with_header("origin".parse().unwrap(), origin.parse().unwrap());
     request.write(&mut send_stream).await.unwrap();
-    match ConnectResponse::read(&mut recv_stream).await {
-        Ok(_) => {}
-        Err(ConnectError::WrongStatus(Some(status))) => return Err(status.as_u16()),
-        Err(error) => panic!("{error}"),
+    let status = ConnectResponse::read(&mut recv_stream).await.unwrap().status;
+    if !status.is_success() {
+        return Err(status.as_u16());
     }
 
     let (mut send, receive) = connection.open_bi().await.unwrap();
