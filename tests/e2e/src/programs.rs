@@ -10,12 +10,9 @@ use std::path::{Path, PathBuf};
 #[must_use]
 pub fn beside(name: &str) -> PathBuf {
     let own = std::env::current_exe().unwrap();
-    let found = own
-        .ancestors()
-        .skip(1)
-        .take(2)
-        .map(|folder: &Path| folder.join(name))
-        .find(|program| program.exists());
+    // A test is in `build/PACKAGE/HASH/out` below the directory of the programs.
+    let folders = own.ancestors().skip(1).take(5);
+    let found = folders.map(|folder: &Path| folder.join(name)).find(|program| program.is_file());
     found.unwrap_or_else(|| {
         panic!(
             "no {name} beside {}: build the workspace first (cargo build --workspace --bins --examples)",

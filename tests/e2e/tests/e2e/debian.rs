@@ -104,9 +104,7 @@ impl Drop for Dev {
 }
 
 fn shoal() -> Command {
-    // The test binary is in `deps/`, below the directory with the programs of the same build.
-    let programs = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
-    Command::new(programs.join("shoal"))
+    Command::new(shoal_e2e::programs::beside("shoal"))
 }
 
 fn packages(arguments: &[&str], percent: usize, to: &Path) -> Records {
