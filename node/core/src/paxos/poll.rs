@@ -14,7 +14,7 @@ use std::time::Duration;
 use shoal_protocol::conditional::{Ballot, Epoch, Stamp, Standing, Version, Voted};
 use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId, ViewId};
 use shoal_protocol::object::{Object, Versioned};
-use shoal_protocol::sorted::SortedMap;
+use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::invariants::{Violation, ensure};
 
@@ -39,6 +39,8 @@ pub(super) struct Poll {
     tally: Tally,
     /// Whether a replica has refused because its disk is nearly full.
     pub(super) is_full: bool,
+    /// Replicas that have refused because their disks are behind with earlier writes.
+    pub(super) busy: SortedSet<NodeId>,
     /// Whether the coordinators were told that the phase is held up.
     pub(super) is_reported: bool,
     pub(super) began: Instant,
@@ -80,6 +82,7 @@ impl Poll {
             acks: WriteAcks::default(),
             tally: majorities(cluster, partition),
             is_full: false,
+            busy: SortedSet::new(),
             is_reported: false,
             began: cluster.now.instant,
             wake: cluster.now.instant,
@@ -169,13 +172,16 @@ impl Poll {
         possible < needed || self.waiting.is_empty() && self.untried.is_empty()
     }
 
-    /// Returns whether the phase will be won if the awaited replicas that `is_working` names vote.
+    /// Returns whether the phase would be won with the votes of the busy replicas, and of the
+    /// awaited ones that `is_working` names.
     pub(super) fn can_be_won_with(
         &self,
         cluster: ClusterView<'_>,
         is_working: impl Fn(&NodeId) -> bool,
     ) -> bool {
-        let will_vote = |node: &NodeId| self.waiting.contains_key(node) && is_working(node);
+        let will_vote = |node: &NodeId| {
+            self.busy.contains(node) || self.waiting.contains_key(node) && is_working(node)
+        };
         let (count, needed) =
             self.tally.reach(|node| will_vote(node) || self.counts(cluster, *node));
         count >= needed

@@ -1,9 +1,10 @@
 //! Rounds that are slow because links or disks are: they are neither given up, nor left to a second
 //! proposer. Either would queue the whole value once more, behind its first copy.
 //!
-//! A round is *held up* if the replicas that have voted, and those whose votes are in progress, are
-//! a majority. The proposer then tells its coordinators to wait. A proposer that is cut off from a
-//! majority gets no such reports, so its coordinators still go on to the next one.
+//! A round is *held up* if the replicas that have voted, those whose votes are in progress, and
+//! those that refuse because their disks are behind, are a majority. A second proposer would get no
+//! further, so this one tells its coordinators to wait. A proposer that is cut off from a majority
+//! gets no such reports, so its coordinators still go on to the next one.
 //!
 //! Source: docs/design/wire.md#narrow-links.
 
@@ -48,13 +49,13 @@ impl RoundProgress {
     fn explains_wait<T>(&self, cluster: ClusterView<'_>, queue: &KeyQueue<T>) -> bool {
         match &queue.poll {
             Some(poll) => self.explains(cluster, poll),
-            None => queue.retries.failures_count == 0,
+            None => queue.retries.failures_count == 0 || queue.retries.is_held_up,
         }
     }
 
     /// Returns whether a phase only waits for replicas that are at work. A read that can still ask
     /// another replica must not wait for those.
-    fn explains(&self, cluster: ClusterView<'_>, poll: &Poll) -> bool {
+    pub(super) fn explains(&self, cluster: ClusterView<'_>, poll: &Poll) -> bool {
         poll.untried.is_empty()
             && poll.can_be_won_with(cluster, |node| {
                 self.heard_at.get(node).is_some_and(|at| cluster.now.instant < *at + PROGRESS_LASTS)

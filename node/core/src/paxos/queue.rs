@@ -86,6 +86,8 @@ pub(super) struct Retries {
     /// The votes that the last failed poll got, and those that it needed, for the error of a
     /// request that times out.
     pub(super) votes: (u8, u8),
+    /// Whether that poll has lacked only the votes of replicas that were busy or at work.
+    pub(super) is_held_up: bool,
 }
 
 /// Whether a queue may run a round, and the tenant whose share that counts for.
@@ -198,6 +200,7 @@ impl<T> KeyQueue<T> {
                 paused_until: None,
                 failed_sponsor: None,
                 votes: (0, 1),
+                is_held_up: false,
             },
             sponsor: Tenant::BACKGROUND,
             exclusive_to: None,

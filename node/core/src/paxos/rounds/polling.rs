@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use rand_core::Rng;
 use shoal_protocol::conditional::{OmittedValue, VoteRequest};
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::NodeId;
 use shoal_protocol::object::Versioned;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 
 use crate::paxos::in_flight::VoterShare;
 use crate::paxos::poll::{Poll, RoundPhase};
-use crate::paxos::queue::{KeyQueue, Retries};
+use crate::paxos::queue::{KeyQueue, Retries, Waiter};
 use crate::paxos::{OutgoingVoteRequest, Proposer, ProposerContext, ProposerEffect};
 use crate::quorum::VIEW_RETRY;
 use crate::rules::Rule;
@@ -95,6 +95,13 @@ impl<T: Clone> Proposer<T> {
             return self.fail(cx, queue, &gone);
         } else {
             // This replica gives no vote. The others may still be enough.
+            if let PeerResponse::Refused(Refusal::Request(RequestError::Overloaded {
+                resource: Resource::Writes,
+                ..
+            })) = response
+            {
+                poll.busy.insert(from);
+            }
             poll.is_full |= response == PeerResponse::Refused(Refusal::Full);
         }
         self.advance(cx, queue);
@@ -212,7 +219,11 @@ impl<T: Clone> Proposer<T> {
             paused_until: Some(now + pause),
             failed_sponsor: Some(queue.sponsor),
             votes: poll.reach(cx.cluster),
+            is_held_up: self.progress.explains(cx.cluster, &poll),
         };
+        if queue.retries.is_held_up {
+            cx.out.extend(queue.waiters().filter_map(Waiter::progress_report));
+        }
         tracing::debug!(
             partition = ?queue.partition, phase = ?poll.phase, failures = queue.retries.failures_count,
             "retrying a Paxos round"
