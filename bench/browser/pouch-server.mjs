@@ -1,5 +1,7 @@
 // PouchDB's own server: `express-pouchdb` with LevelDB in the given directory. It also serves the
 // test page and the library, so that both have the same origin. Prints its port when it is ready.
+//
+// Express stays at version 4: `express-pouchdb` assigns to `request.query`, which 5 forbids.
 
 import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
