@@ -16,7 +16,7 @@ import { rolldown } from 'rolldown';
 
 const { exports } = JSON.parse(readFileSync(join(import.meta.dirname, 'package.json')));
 const ENTRIES = [...JSON.stringify(exports).match(/[\w-]+(?=\.js")/g), 'sandbox'].sort();
-const ELSEWHERE = [/^node:/, 'react', 'ws', 'yjs', /engine_inline/];
+const ELSEWHERE = [/^node:/, 'react', 'yjs', /engine_inline/];
 // Node.js prints the source line of an uncaught error, which here is a whole file, unless the line
 // has this text.
 const NO_SOURCE_LINE = '/*node-do-not-add-exception-line*/';

@@ -1,7 +1,6 @@
 // The client for Node.js. Its module is read from the disk, and its replica is in memory.
 
 import { readFileSync } from 'node:fs';
-import { WebSocket } from 'ws';
 import { open as openWith } from './page/open.js';
 
 export { ShoalError } from './errors.js';
@@ -10,6 +9,5 @@ export { atomic } from './values/atomic.js';
 
 export function open(options = {}) {
   const wasm = readFileSync(new URL('./engine_bg.wasm', import.meta.url));
-  // Node.js has a WebSocket of its own only since version 22.
-  return openWith({ wasm, webSocket: globalThis.WebSocket ?? WebSocket, ...options });
+  return openWith({ wasm, ...options });
 }

@@ -1,6 +1,6 @@
 /**
  * The client for servers, such as Node.js. It has no replica: a write resolves when the nodes have
- * acknowledged it. It uses `node:http` in Node.js 20.16 or later, and `fetch` elsewhere. The
+ * acknowledged it. It uses `node:http` in Node.js 26 or later, and `fetch` elsewhere. The
  * methods are those of the Python client, in camel case.
  *
  * ```js

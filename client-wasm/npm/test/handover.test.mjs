@@ -3,7 +3,6 @@
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import { open } from 'shoal-client';
-import webSocket from 'ws';
 import * as Y from 'yjs';
 import { ShoalProvider } from '../dist/yjs.js';
 import { MemoryStore } from '../src/replica/store.js';
@@ -67,7 +66,7 @@ async function twoTabs(t) {
   const store = new SharedStore();
   const tabs = [];
   while (tabs.length < 2) {
-    const shoal = new Shoal(t.name, { urls, webSocket, token: async () => {} }, store);
+    const shoal = new Shoal(t.name, { urls, webSocket: WebSocket, token: async () => {} }, store);
     t.after(() => shoal.close());
     await shoal.collection('app/known').loaded();
     tabs.push(shoal);
@@ -115,7 +114,7 @@ test('a retry that waits for its keyspace does not fail when another tab begins 
   for (const shoal of [other, leader]) shoal.close();
   await cluster.run(['keyspace', 'create', 'late', '--conflict', 'siblings']);
 
-  const options = { urls, webSocket, token: async () => {} };
+  const options = { urls, webSocket: WebSocket, token: async () => {} };
   const offline = new Shoal('retry', { ...options, dial: () => new Promise(() => {}) }, store);
   const next = new Shoal('retry', options, store);
   t.after(() => next.close());
@@ -135,7 +134,7 @@ test('text that is typed without a connection shows in other tabs, and outlives 
   const edit = (options) => {
     const shoal = new Shoal(
       'typing',
-      { urls, webSocket, token: async () => {}, ...options },
+      { urls, webSocket: WebSocket, token: async () => {}, ...options },
       store,
     );
     t.after(() => shoal.close());

@@ -15,9 +15,8 @@ import { builtin, plainFetch } from './runtime.js';
 // Nodes allow nine seconds.
 const IDLE_MS = 8000;
 const AGENT_OPTIONS = { keepAlive: true, timeout: IDLE_MS };
-// Where the versions of undici keep the dispatcher of `fetch`.
-const DISPATCHER_V1 = Symbol.for('undici.globalDispatcher.1');
-const DISPATCHER_V2 = Symbol.for('undici.globalDispatcher.2');
+// Where undici keeps the dispatcher of `fetch`.
+const DISPATCHER = Symbol.for('undici.globalDispatcher.2');
 
 // By the protocol of a URL, or by a pin.
 const agents = new Map();
@@ -60,7 +59,7 @@ export function nodeFetch(pin) {
 // Whether the application has sent all uses of `fetch` through a proxy or the like, with
 // `setGlobalDispatcher` of undici or with NODE_USE_ENV_PROXY. `node:http` would bypass that.
 function hasOwnDispatcher() {
-  const dispatcher = globalThis[DISPATCHER_V2] ?? globalThis[DISPATCHER_V1];
+  const dispatcher = globalThis[DISPATCHER];
   return dispatcher !== undefined && dispatcher.constructor.name !== 'Agent';
 }
 

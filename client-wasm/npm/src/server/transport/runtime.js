@@ -1,15 +1,13 @@
 // What the client takes from its runtime.
 //
 // Invariant: no script imports a module of Node.js, so bundlers for browsers and edge runtimes need
-// no settings. `getBuiltinModule` exists since Node.js 20.16; earlier versions use `fetch`.
+// no settings.
 
 const { process: host, navigator } = globalThis;
 
 // Deno, Bun and Cloudflare Workers imitate the modules of Node.js, but not all options of its TLS.
-// Node.js itself has a `navigator` only since version 21.
 export const isNode =
-  typeof host?.getBuiltinModule === 'function' &&
-  (navigator?.userAgent ?? 'Node.js').startsWith('Node.js');
+  typeof host?.getBuiltinModule === 'function' && navigator?.userAgent?.startsWith('Node.js');
 
 export const builtin = (name) => host.getBuiltinModule(name);
 
