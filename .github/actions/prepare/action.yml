@@ -11,7 +11,7 @@ runs:
         echo CARGO_INCREMENTAL=0 >>"$GITHUB_ENV"
 
     - uses: actions/setup-node@v6
-      with: { node-version: 20, package-manager-cache: false }
+      with: { node-version: 26, package-manager-cache: false }
 
     - name: Adapt Ubuntu
       shell: bash
