@@ -30,11 +30,7 @@ before(() => {
   // All other packages are those of this one, so that no registry is needed.
   symlinkSync(join(package_, 'node_modules'), join(place, 'node_modules'));
   cpSync(join(import.meta.dirname, 'app'), root, { recursive: true });
-  cpSync(join(package_, 'node_modules/ws'), join(root, 'node_modules/ws'), { recursive: true });
-  writeFileSync(
-    join(root, 'package.json'),
-    JSON.stringify({ type: 'module', dependencies: { ws: '*' } }),
-  );
+  writeFileSync(join(root, 'package.json'), JSON.stringify({ type: 'module' }));
   const options = [
     '--no-audit',
     '--no-fund',
