@@ -45,7 +45,8 @@ function read(name) {
     } else if (language === 'console') {
       for (const [, command] of code.matchAll(/^\$ (.*\n)/gm)) page.script += command;
       page.output += code.replace(/^\$ .*\n/gm, '');
-    } else {
+    } else if (language !== 'cql') {
+      // A block `cql` would need Cassandra. Its page shows the resulting file instead.
       assert.equal(name, 'README.md', `${name} has a block that is never run:\n${code}`);
     }
   }
