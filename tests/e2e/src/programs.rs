@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-/// Finds a program of the same build as the running one: in the same directory or, for a test
-/// binary in `deps/`, in the directory above.
+/// Finds a program of the same build as the running one: in the same directory or, for a test,
+/// in one above.
 ///
 /// # Panics
 /// Panics if the program has not been built.
