@@ -264,13 +264,20 @@ impl Caller {
         next_frame(&mut self.receive, &mut self.frames).await.unwrap().expect("a frame")
     }
 
-    /// Returns the next frame of any stream.
+    /// Returns the next frame of any stream. Skips receipts and reports of progress, which depend
+    /// on the speed of the machine.
     pub(super) async fn frame(&mut self) -> Frame {
-        match select(pin!(next_frame(&mut self.receive, &mut self.frames)), self.one_way.next())
-            .await
-        {
-            Either::Left((frame, _)) => frame.unwrap().expect("the stream ended before a frame"),
-            Either::Right((frame, _)) => frame.expect("the connection ended before a frame"),
+        loop {
+            let short = pin!(next_frame(&mut self.receive, &mut self.frames));
+            let frame = match select(short, self.one_way.next()).await {
+                Either::Left((frame, _)) => {
+                    frame.unwrap().expect("the stream ended before a frame")
+                }
+                Either::Right((frame, _)) => frame.expect("the connection ended before a frame"),
+            };
+            if !matches!(frame.kind, FrameKind::Receipt | FrameKind::Progress) {
+                return frame;
+            }
         }
     }
 
