@@ -154,7 +154,7 @@ pub enum Input {
     /// The node does not know the presented session. The host connects again with the session that
     /// `Replica::session` returns after this input.
     SessionRefused,
-    /// The connection ended.
+    /// The connection ended, or could not be opened.
     Disconnected,
     /// A node responded to a request.
     Response {

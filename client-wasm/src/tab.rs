@@ -212,7 +212,9 @@ impl Tab {
 
     /// Starts a conversation on a new connection.
     pub fn opened(&mut self, now: Now, access_token: Option<String>, out: &mut Vec<Action>) {
-        self.closed(now, out);
+        if self.conversation.is_some() {
+            self.closed(now, out);
+        }
         self.opened_at = now.instant;
         self.has_token = access_token.is_some();
         self.conversation = Some(Conversation::default());
@@ -230,8 +232,8 @@ impl Tab {
             for (_, request, _) in std::mem::take(&mut self.refusals) {
                 self.handle(now, Input::Deferred(request), out);
             }
-            self.handle(now, Input::Disconnected, out);
         }
+        self.handle(now, Input::Disconnected, out);
     }
 
     /// Handles bytes from the node.

@@ -11,12 +11,15 @@
 //! as `Uncertain`. A bound entry that the original has merely delivered shows none, and is
 //! repeated.
 //!
+//! A write without a session would leave no such trace. So an addition that is *late*, because it
+//! has waited through a reload or an outage, stays in its session even if its key is `crowded`.
+//!
 //! A patch that has outlasted its connection waits for the same read, because its document may have
 //! been deleted since it was checked (`documents`).
 //!
 //! Limit: an entry that was not bound counts twice if the read cannot show the original's write.
-//! That write is then not acknowledged yet, was made without a session, or was purged. Or the copy
-//! was made while the page waited for its first welcome, and had written only after its hello.
+//! That write is then not acknowledged yet, or was purged. Or the copy was made just before a
+//! connected page sent it without a session, or while the page waited for its first welcome.
 
 use std::time::Duration;
 
@@ -71,6 +74,27 @@ impl Replica {
             self.release_loaded(&place);
         }
         is_skipped
+    }
+
+    /// Returns whether an entry is a late addition, which a crowded key must take in its session.
+    ///
+    /// One that may have been sent is exempt. Otherwise each page that closes before its response
+    /// would add a session to the key.
+    pub(super) fn stays_in_session(&self, id: EntryId) -> bool {
+        self.outbox.is_late(id)
+            && !self.delivery.is_in_doubt(id)
+            && self.outbox.entry(id).is_some_and(|entry| !entry.operation.additions().is_empty())
+    }
+
+    /// Handles a late addition whose key has no room even for such a session. Only the page that
+    /// has made it may send it without one, because all others may be copies.
+    pub(super) fn over_session_limit(&mut self, now: Now, id: EntryId, out: &mut Vec<Effect>) {
+        if self.outbox.is_loaded(id) {
+            self.close(id);
+            self.give_up(id, Failure::Uncertain, out);
+        } else {
+            self.crowded_out(now.instant, id);
+        }
     }
 
     /// Lets the loaded entries of a key be bound and sent.

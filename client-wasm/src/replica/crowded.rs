@@ -5,7 +5,7 @@
 //! with too many of them is *crowded*, and refuses new ones. The operation is then sent as it is,
 //! and a node makes the delta under its own actor. A repetition of that is a new write. So an
 //! addition that may be stored is given up as `Uncertain`, and is neither sent in this form nor
-//! repeated in it.
+//! repeated in it. A late addition does not fall back, for the sake of `copies`.
 //!
 //! The bound entries of a key become *sessionless* together, once all of them were refused. If a
 //! node takes one of them instead, the session is in the key, and the others are sent again as they

@@ -49,6 +49,8 @@ pub(super) struct Outbox {
     unchecked: SortedSet<EntryId>,
     /// The greatest id that an earlier page has used.
     last_loaded: EntryId,
+    /// The entries up to this id have waited through a reload or an outage (`copies`).
+    last_late: EntryId,
     /// The encoded size of all entries.
     bytes_count: usize,
     /// The greatest id that was used.
@@ -176,6 +178,12 @@ impl Outbox {
     /// Considers every waiting entry again, because a connection begins.
     pub(super) fn connected(&mut self) {
         self.due = self.waiting.clone();
+        self.last_late = self.last_late.min(self.last);
+    }
+
+    /// Lets all entries up to the next connection count as late.
+    pub(super) const fn disconnected(&mut self) {
+        self.last_late = EntryId(u64::MAX);
     }
 
     /// Marks an entry as bound. The next waiting entry of its key becomes due.
@@ -290,7 +298,7 @@ impl Outbox {
     /// Restores the outbox from stored entries. New entries get ids above `last`.
     pub(super) fn load(entries: SortedMap<EntryId, Entry>, last: EntryId) -> Self {
         let last = entries.last().map_or(last, |(id, _)| last.max(*id));
-        let mut outbox = Self { last, last_loaded: last, ..Self::default() };
+        let mut outbox = Self { last, last_loaded: last, last_late: last, ..Self::default() };
         for (id, mut entry) in entries {
             entry.require_read();
             outbox.bytes_count += entry.bytes_count();
@@ -435,6 +443,10 @@ impl Outbox {
 impl Outbox {
     pub(super) fn is_loaded(&self, id: EntryId) -> bool {
         id <= self.last_loaded
+    }
+
+    pub(super) fn is_late(&self, id: EntryId) -> bool {
+        id <= self.last_late
     }
 
     pub(super) fn is_unchecked(&self, id: EntryId) -> bool {

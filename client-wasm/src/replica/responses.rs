@@ -129,6 +129,11 @@ impl Replica {
         if matches!(error, RequestError::QuotaExceeded { .. }) && !error.is_retryable() {
             return self.over_quota(now, id);
         }
+        if self.stays_in_session(id)
+            && matches!(&error, RequestError::Limit { limit, .. } if limit == "actors")
+        {
+            return self.over_session_limit(now, id, out);
+        }
         if self.fall_back(now.instant, id, &error) {
             return;
         }

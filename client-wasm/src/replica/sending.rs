@@ -6,7 +6,7 @@
 
 use shoal_client::session::BindError;
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{DataRequest, Get};
+use shoal_protocol::client::{DataRequest, Get, Write};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{Instant, Now};
@@ -180,7 +180,9 @@ impl Replica {
             let is_written_online = self.delivery.is_written_online(id);
             let session = self.past_session_of(entry);
             let body = if let Some(bound) = entry.bound() {
-                DataRequest::Write(bound.request_with_fallback(is_written_online))
+                let can_fall_back = !self.stays_in_session(id);
+                let must_win = is_written_online;
+                DataRequest::Write(Write { can_fall_back, must_win, ..bound.request() })
             } else {
                 let operate = crowded::request(entry, is_written_online);
                 self.freeze(&operate.place);

@@ -108,6 +108,67 @@ fn a_bound_addition_that_may_be_stored_does_not_fall_back() {
     assert_eq!(browser.outcomes[&write].last(), Some(&Outcome::GivenUp(Failure::Uncertain)));
 }
 
+/// Returns a page with an addition of 1 that it has made offline, and a copy of its profile.
+fn copied_with_unsent_addition(mut original: Browser) -> (Browser, Browser) {
+    original.disconnect();
+    original.write(&note(), add(1));
+    original.settle_store();
+    let copy = original.copy();
+    (original, copy)
+}
+
+fn failures(browser: &Browser) -> Vec<Failure> {
+    browser.replica.given_up().into_iter().map(|given_up| given_up.failure).collect()
+}
+
+#[test]
+fn a_restored_profile_does_not_repeat_an_addition_to_a_crowded_key() {
+    for is_reloaded in [false, true] {
+        let (mut server, browser) = crowded_by(add(10));
+        let (mut original, mut copy) = copied_with_unsent_addition(browser);
+        if is_reloaded {
+            original.restart(false, 0);
+        }
+        original.settle(&mut server);
+        copy.settle(&mut server);
+
+        assert_eq!(on_server(&server), View::Counter(11));
+        assert_eq!([failures(&original), failures(&copy)], [vec![], vec![Failure::Uncertain]]);
+    }
+}
+
+#[test]
+fn at_the_limit_of_sessions_only_the_page_that_has_made_an_addition_sends_it() {
+    let (mut server, browser) = crowded_by(add(10));
+    server.add_sessions(&note(), 2 * Limits::default().session_actors_max);
+    let (mut original, mut copy) = copied_with_unsent_addition(browser);
+    original.settle(&mut server);
+    copy.settle(&mut server);
+
+    assert_eq!(on_server(&server), View::Counter(11));
+    assert_eq!([failures(&original), failures(&copy)], [vec![], vec![Failure::Uncertain]]);
+}
+
+#[test]
+fn only_a_late_addition_brings_its_session_into_a_crowded_key() {
+    let (mut server, _) = crowded_by(add(10));
+
+    // A page counts its visit while it connects, and a click after it has reconnected.
+    let (_, mut page) = pair();
+    let visit = page.write(&note(), add(1));
+    page.settle(&mut server);
+    page.disconnect();
+    page.connect(&mut server);
+    let click = page.write(&note(), add(1));
+    page.settle(&mut server);
+    page.disconnect();
+    let late = page.write(&note(), add(1));
+    page.settle(&mut server);
+
+    let outcomes = [visit, click, late].map(|write| page.outcomes[&write][1].clone());
+    assert_eq!(outcomes, [Outcome::AckedAtLeastOnce, Outcome::AckedAtLeastOnce, Outcome::Acked]);
+}
+
 #[test]
 fn an_element_without_a_session_is_added_again_after_a_reload() {
     let (mut server, mut browser) = crowded_by(element(1));
