@@ -21,6 +21,7 @@ use std::time::Duration;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{Fallback, Got, OfflineTerms, OperateOnCopy};
 use shoal_protocol::error::RequestError;
+use shoal_protocol::object::Object;
 use shoal_protocol::time::{Instant, WallTime};
 
 use super::journal::Record;
@@ -74,6 +75,33 @@ impl Replica {
         entry.is_sessionless()
             && self.delivery.is_in_doubt(id)
             && !entry.operation.additions().is_empty()
+    }
+
+    /// Refuses the entries behind the sessionless entry `id` that would reset its addition, but
+    /// must leave an earlier one in the total of the node's `delta`.
+    ///
+    /// A reset can only take a total from its beginning. If it took just the amounts that its
+    /// writer has seen, a concurrent reset would take the same part, and the rest would stay.
+    pub(super) fn refuse_partial_resets(
+        &mut self,
+        id: EntryId,
+        place: &Place,
+        delta: &Object,
+        out: &mut Vec<Effect>,
+    ) {
+        for later in self.outbox.later_at(id, place) {
+            let Some((added, entry)) = self.outbox.entry(id).zip(self.outbox.entry(later)) else {
+                continue;
+            };
+            // Such an entry takes the whole total, because it replaces all that its read shows.
+            let replaces_all = entry.changes_all() && self.delivery.is_written_online(later);
+            if !replaces_all
+                && delta.resets_more_than(&entry.operation, 0)
+                && delta.has_unseen_additions(&added.operation, &entry.seen.object)
+            {
+                self.refused(later, RequestError::CounterChanged, out);
+            }
+        }
     }
 
     /// Returns the server's state of `place` that views show.

@@ -215,25 +215,23 @@ impl Outbox {
             return self.dequeue(id, &entry.place, &acked, entry.writes);
         }
 
-        // The node has put the addition into one total with those of other clients. Each later
-        // entry has seen its own part of that total, and this addition.
+        // The node has put the addition into one total with those of other clients. Only the
+        // entries that are here now were checked against it (`Replica::refuse_partial_resets`).
         let mut resetting = self.later_at(id, &entry.place);
         resetting.retain(|later| self.entry(*later).is_some_and(Entry::may_reset_counters));
         for later in &resetting {
             self.modify(*later, |later| {
-                let seen = &mut later.seen.object;
-                seen.merge_into(&delta.without_unseen_additions(&entry.operation, seen));
+                later.seen.object.merge_into(delta);
             });
         }
-        let nothing = Object::default();
-        acked.object.merge_into(&delta.without_unseen_additions(&entry.operation, &nothing));
+        acked.object.merge_into(&delta.without_counters());
         let mut dequeued = self.dequeue(id, &entry.place, &acked, entry.writes);
         dequeued.changed = resetting;
         dequeued
     }
 
     /// Returns the open entries of a place after `id`.
-    fn later_at(&self, id: EntryId, place: &Place) -> Vec<EntryId> {
+    pub(super) fn later_at(&self, id: EntryId, place: &Place) -> Vec<EntryId> {
         let later =
             self.queues.get(place).into_iter().flat_map(|queue| queue.open.starting_at(&id));
         later.copied().filter(|later| *later != id).collect()

@@ -67,6 +67,9 @@ impl Replica {
             return self.give_up(id, Failure::Uncertain, out);
         };
         self.held.merge(&place, &delta, &written.context, None);
+        if !is_bound {
+            self.refuse_partial_resets(id, &place, &delta, out);
+        }
 
         // Later reads demand this write, in case they go to a region that lacks it. They cannot
         // demand one that fallback nodes hold, because the primaries may not have it yet.

@@ -338,7 +338,7 @@ fn a_click_shows_once_if_its_crowded_key_first_arrives_while_it_is_in_flight() {
 }
 
 #[test]
-fn a_reset_behind_a_click_on_a_crowded_counter_leaves_the_additions_that_the_page_has_not_shown() {
+fn a_reset_behind_a_click_on_a_crowded_counter_is_refused_if_it_would_take_an_unseen_addition() {
     for reset in [Operation::CounterReset, Operation::Delete] {
         let (mut server, mut browser) = crowded_by(add(10));
         let (_, mut other) = pair();
@@ -348,9 +348,27 @@ fn a_reset_behind_a_click_on_a_crowded_counter_leaves_the_additions_that_the_pag
         browser.write(&note(), add(1));
         browser.write(&note(), reset);
         browser.settle(&mut server);
-        assert_eq!(on_server(&server), View::Counter(100));
-        assert_eq!(browser.view(&note()), Ok(View::Counter(100)));
+        assert_eq!(failures(&browser), [Failure::Refused(RequestError::CounterChanged)]);
+        assert_eq!(on_server(&server), View::Counter(111));
+        assert_eq!(browser.view(&note()), Ok(View::Counter(111)));
     }
+}
+
+#[test]
+fn of_two_pages_that_add_and_reset_at_a_crowded_key_each_takes_its_addition_or_is_refused() {
+    let (mut server, mut first) = crowded_by(add(1_000));
+    let (_, mut second) = pair();
+    second.settle(&mut server);
+    for (page, by) in [(&mut first, 1), (&mut second, 10)] {
+        page.write(&note(), add(by));
+        page.write(&note(), Operation::CounterReset);
+    }
+    first.settle(&mut server);
+    second.settle(&mut server);
+
+    assert_eq!(failures(&first), []);
+    assert_eq!(failures(&second), [Failure::Refused(RequestError::CounterChanged)]);
+    assert_eq!(on_server(&server), View::Counter(10));
 }
 
 #[test]

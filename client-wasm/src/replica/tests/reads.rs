@@ -292,6 +292,28 @@ fn a_put_behind_an_addition_to_a_crowded_key_keeps_the_additions_of_others() {
 }
 
 #[test]
+fn behind_a_vote_at_a_busy_crowded_key_only_a_write_of_its_number_is_refused() {
+    let cases = [
+        (merge_patch(r#"{"n":0}"#).unwrap(), r#"{"n":111}"#, 1),
+        (merge_patch(r#"{"m":0}"#).unwrap(), r#"{"m":0,"n":111}"#, 0),
+        (Operation::Delete, "", 0),
+    ];
+    for (operation, expected, refused_count) in cases {
+        let (mut server, mut page, _) = holding(Conflict::DeleteWins, r#"{"n":10}"#);
+        server.limits.crowd_sessions_max = 1;
+        let info = page.replica.keyspaces().next().unwrap().clone();
+        let mut visitor = Browser::holding(start(), &info, &collection("notes"));
+        deliver(&mut visitor, &mut server, patch([("n", add(100))]));
+
+        write(&mut page, patch([("n", add(1))]));
+        write(&mut page, operation);
+        page.settle(&mut server);
+        assert_eq!(json(&server.object(&note())), expected);
+        assert_eq!(page.replica.given_up_count(), refused_count);
+    }
+}
+
+#[test]
 fn a_field_of_a_map_that_the_page_does_not_hold_ends_with_its_document() {
     let (mut server, mut page, mut office) = holding(Conflict::Lww, "{}");
     let end = WallTime(start().wall.0 + 5_000);

@@ -12,35 +12,29 @@ use crate::object::body::Body;
 use crate::object::counter::{Cell, Counter};
 use crate::object::gc::with_counters;
 use crate::object::join::DotStore;
-use crate::object::{Object, Operation, Path, SeenTotals};
+use crate::object::{Object, Operation, Path, SeenTotals, own_total};
 use crate::time::Day;
 
 impl Object {
-    /// Returns this delta, which a node has made of `operation`, as if no addition had come between
-    /// those in `seen` and its own. The node's totals also have the additions of its other clients.
-    /// A later reset by the same client must leave those that it has not seen.
+    /// Returns whether this delta, which a node has made of `operation`, has more additions in its
+    /// totals than its own and those in `seen`. They are those of the node's other clients.
     #[must_use]
-    pub fn without_unseen_additions(&self, operation: &Operation, seen: &Self) -> Self {
-        let mut cells = Body::default();
-        for (path, by) in operation.additions() {
-            let Some(field) = self.body.at(&path) else { continue };
-            let trimmed = field.counter.iter().map(|(actor, cell)| {
-                let mut known = Cell { p: 0, n: 0, ..*cell };
-                if let Some(field) = seen.body.at(&path) {
-                    known.join(&field.counter.cell(actor));
-                }
-                let totals = known.totals().plus(by).unwrap_or(cell.totals());
-                (actor, Cell { p: cell.p.min(totals.p), n: cell.n.min(totals.n), ..*cell })
-            });
-            let field = Body { counter: Counter::from_cells(trimmed), ..Body::default() };
-            cells = cells.joined(Body::of_path(path, field));
-        }
+    pub fn has_unseen_additions(&self, operation: &Operation, seen: &Self) -> bool {
+        operation.additions().into_iter().any(|(path, by)| {
+            let Some(field) = self.body.at(&path) else { return false };
+            field.counter.iter().any(|(actor, cell)| {
+                let known = own_total(seen, actor, &path).plus(by);
+                known.is_some_and(|known| known.p < cell.p || known.n < cell.n)
+            })
+        })
+    }
 
-        let mut delta = self.clone();
-        delta.change_counters(&cells, &|counter, trimmed| {
-            if trimmed.is_empty() { counter.clone() } else { trimmed.clone() }
-        });
-        delta
+    /// Returns this object without the cells of its counters.
+    #[must_use]
+    pub fn without_counters(&self) -> Self {
+        let mut rest = self.clone();
+        rest.change_counters(&Body::default(), &|_, _| Counter::default());
+        rest
     }
 
     /// Returns whether `operation` resets more than `count_max` cells of counters and fields around
@@ -194,7 +188,7 @@ mod tests {
     use super::*;
     use crate::causality::Dot;
     use crate::error::RequestError;
-    use crate::object::{Mint, Numbered, Value, bind, merge, own_total};
+    use crate::object::{Mint, Numbered, Value, bind, merge};
     use crate::time::{Hlc, WallTime};
 
     const ADD: Operation = Operation::CounterAdd { by: 5 };

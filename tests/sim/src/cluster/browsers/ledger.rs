@@ -144,11 +144,6 @@ impl BrowserLedger {
         let item: i64 = (count < ITEMS_MAX).then(|| 1 << (2 * count))?;
         let (operation, removes) = record.kind.draw(dice, item, shown.unwrap_or(&View::Absent));
         let is_document = record.kind == DataType::Document;
-        // Writers without a session share the running total of a node. Of two concurrent resets of
-        // different parts of that total, only the greater counts. So only one browser resets.
-        if self.is_crowded && record.kind.has_counter() && removes.is_some() && browser > 0 {
-            return None;
-        }
 
         let mut may_remove = removes.unwrap_or(0);
         if removes.is_some() {
