@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::{DocumentLifetime, Operation, View};
+use shoal_protocol::object::{Conflict, DocumentLifetime, Operation, View};
 use shoal_protocol::time::WallTime;
 
 use crate::value::latest_expiry;
@@ -32,6 +32,32 @@ impl Lifetime {
         // field.
         let end = document.map_or_else(|| end_of_all(view), |document| document.expires_at);
         Self::inside(view, end).unless(None)
+    }
+
+    /// Does the same for a keyspace with this `conflict` mode. Under `delete_wins`, no field
+    /// outlives its document.
+    #[must_use]
+    pub fn under(
+        conflict: Conflict,
+        view: &View,
+        document: Option<DocumentLifetime>,
+    ) -> Option<Self> {
+        let mut lifetime = Self::of(view, document)?;
+        if conflict == Conflict::DeleteWins
+            && let Some(end) = lifetime.expires_at
+        {
+            lifetime.end_by(end);
+        }
+        Some(lifetime)
+    }
+
+    /// Lets all that would live longer end at `end`.
+    fn end_by(&mut self, end: WallTime) {
+        self.expires_at = Some(self.expires_at.map_or(end, |own| own.min(end)));
+        self.fields.retain(|_, field| {
+            field.end_by(end);
+            field.expires_at != self.expires_at || !field.fields.is_empty()
+        });
     }
 
     /// Gives each written value without an expiry that of its field. A new field gets that of its

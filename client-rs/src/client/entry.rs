@@ -56,7 +56,7 @@ impl Snapshot {
         let Read { got, object } = read;
         let view = object.client_view(key.info.spec.conflict(), wall);
         let document = object.document_lifetime(key.info.spec.conflict(), wall);
-        let lifetime = Lifetime::of(&view, document);
+        let lifetime = Lifetime::under(key.info.spec.conflict(), &view, document);
         let (version, lease) = version_in(&key.info, &object);
         let observed = Arc::new(Observed { object, contexts: vec![got.context.clone()] });
         Self {

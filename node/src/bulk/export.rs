@@ -177,17 +177,18 @@ async fn copy(
 
     // On a terminal, a bar would be drawn between the rows.
     let bar = if target.is_terminal() { ProgressBar::hidden() } else { progress::bytes(None) };
+    let conflict = keyspace.info().spec.conflict();
     let mut pages = source.pages_from(state.place.clone());
     while let Some(page) = pages.next().await? {
         for row in pages.decode(page.rows) {
             let row = row?;
             state.records += 1;
             if args.plain {
-                state.write(&PlainRow::of(&row)?.select(&selected)?.line()?, target)?;
+                state.write(&PlainRow::of(&row, conflict)?.select(&selected)?.line()?, target)?;
             } else if args.csv {
                 state.write_csv(&row, selected.is_empty(), target)?;
             } else {
-                state.write_records(row, keyspace.info().spec.conflict(), target)?;
+                state.write_records(row, conflict, target)?;
             }
         }
 

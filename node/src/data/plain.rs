@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use shoal_client::lifetime::Lifetime;
 use shoal_client::{FieldPath, Row, View};
+use shoal_protocol::object::Conflict;
 use shoal_protocol::query::Query;
 use shoal_protocol::time::WallTime;
 use shoal_server::json::record::Name;
@@ -48,7 +49,7 @@ enum PlainContent {
 }
 
 impl PlainRow {
-    pub(crate) fn of(row: &Row) -> io::Result<Self> {
+    pub(crate) fn of(row: &Row, conflict: Conflict) -> io::Result<Self> {
         let view = row.view.as_ref().unwrap_or(&View::Absent);
         let document = shoal_client::value::plain(view);
         let conflicts = document.as_ref().and_then(|document| document.conflicts_json());
@@ -61,7 +62,7 @@ impl PlainRow {
             key: Name::of(&row.key),
             content,
             conflicts: conflicts.map(RawValue::from_string).transpose()?,
-            lifetime: Lifetime::of(view, row.lifetime),
+            lifetime: Lifetime::under(conflict, view, row.lifetime),
             versioning: Versioning::new(row.version, row.lease),
             written_at: row.written_at.and_then(time_text),
             seen_at: None,

@@ -141,7 +141,9 @@ pub(crate) async fn find(
     out: &mut Output,
 ) -> Result<(), Failure> {
     let filter = args.filter.read()?;
-    let (scan, is_weak) = args.scan.rows.scan(&connect.open().await?).await?;
+    let keyspace = args.scan.rows.keyspace(&connect.open().await?).await?;
+    let is_weak = args.scan.rows.is_weak(&keyspace);
+    let scan = args.scan.rows.scan_in(&keyspace)?;
     let scan = args.order.iter().fold(scan.filter(filter), Scan::order);
     let paths: PathList = args.select.concat();
     note_spaces(&paths);
@@ -165,8 +167,11 @@ pub(crate) async fn find(
 
     let print = |row: &Row, view: &View, printer: &mut RowPrinter<'_>| {
         if printer.out.is_json() {
-            let document = DocumentRow::new(&row.collection, &row.key, view, None)
-                .expiring(view, row.lifetime);
+            let document = DocumentRow::new(&row.collection, &row.key, view, None).expiring(
+                keyspace.info().spec.conflict(),
+                view,
+                row.lifetime,
+            );
             return printer
                 .out
                 .document(&document.versioned(Versioning::new(row.version, row.lease)));

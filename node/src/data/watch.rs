@@ -19,6 +19,7 @@ use shoal_client::{
     Client, KeyspaceLayout, Row, View, Watch, WatchEvent, WatchFrom, WatchPosition,
 };
 use shoal_protocol::address::{decode_part, encode_part};
+use shoal_protocol::object::Conflict;
 use shoal_protocol::time::WallTime;
 use shoal_server::json::record;
 use shoal_server::os::{bounded, private_files};
@@ -80,7 +81,8 @@ enum ChangeForm {
     /// The name of the key, a tab, and the content.
     Text,
     Record,
-    Plain,
+    /// For a keyspace with this conflict mode.
+    Plain(Conflict),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,8 +97,9 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let _lock = args.position_file.as_deref().map(lock_position).transpose()?;
     let client = connect.open().await?;
     let mut changes = args.watch(&client).await?;
+    let conflict = client.keyspace(&args.scope.keyspace).await?.info().spec.conflict();
     let mut stop = pin!(stop_ordered());
-    let form = args.form(out);
+    let form = args.form(conflict, out);
     let mut lines = Vec::new();
     let mut saved = None;
     loop {
@@ -156,13 +159,17 @@ impl Args {
         self.position.is_some() || !self.command.is_empty()
     }
 
-    const fn form(&self, out: &Output) -> ChangeForm {
-        if self.plain {
-            ChangeForm::Plain
-        } else if out.is_json() || self.is_batched() {
-            ChangeForm::Record
-        } else {
+    const fn prints_text(&self, out: &Output) -> bool {
+        !self.plain && !out.is_json() && !self.is_batched()
+    }
+
+    const fn form(&self, conflict: Conflict, out: &Output) -> ChangeForm {
+        if self.prints_text(out) {
             ChangeForm::Text
+        } else if self.plain {
+            ChangeForm::Plain(conflict)
+        } else {
+            ChangeForm::Record
         }
     }
 
@@ -220,7 +227,7 @@ impl Args {
 
     fn print(&self, line: &str, out: &mut Output) -> Result<(), Failure> {
         // Names are percent-encoded, so the first tab ends the name.
-        match line.split_once('\t').filter(|_| self.form(out) == ChangeForm::Text) {
+        match line.split_once('\t').filter(|_| self.prints_text(out)) {
             Some((name, value)) => out.row(name, value),
             None => out.json(line),
         }
@@ -294,7 +301,9 @@ impl Args {
             name = format!("{}/{name}", encode_part(&row.collection));
         }
         Ok(match (form, view) {
-            (ChangeForm::Plain, _) => vec![PlainRow::of(row)?.seen_at(now()).line()?],
+            (ChangeForm::Plain(conflict), _) => {
+                vec![PlainRow::of(row, conflict)?.seen_at(now()).line()?]
+            }
             (ChangeForm::Record, Some(view)) => record::lines(&row.collection, &row.key, view)?,
             (ChangeForm::Record, None) => vec![record::deleted(&row.collection, &row.key)?],
             (ChangeForm::Text, Some(view)) => {

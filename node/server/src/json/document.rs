@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 use shoal_client::lifetime::Lifetime;
 use shoal_protocol::document::Document;
-use shoal_protocol::object::{DocumentLifetime, Skim, View};
+use shoal_protocol::object::{Conflict, DocumentLifetime, Skim, View};
 
 use super::record::Name;
 use super::reports::Versioning;
@@ -46,11 +46,12 @@ impl DocumentRow {
         collection: &Bytes,
         key: &Bytes,
         skim: Skim<'_>,
+        conflict: Conflict,
         context: Option<String>,
     ) -> Self {
         let row = Self::of_document(collection, key, Document::of_skim(&skim), context);
         let lifetime = skim.lifetime;
-        if skim.has_expiry() { row.expiring(&skim.into_view(), lifetime) } else { row }
+        if skim.has_expiry() { row.expiring(conflict, &skim.into_view(), lifetime) } else { row }
     }
 
     fn of_document(
@@ -72,8 +73,13 @@ impl DocumentRow {
     }
 
     /// Adds the lifetime, if anything in the row expires.
-    pub fn expiring(self, view: &View, document: Option<DocumentLifetime>) -> Self {
-        Self { lifetime: Lifetime::of(view, document), ..self }
+    pub fn expiring(
+        self,
+        conflict: Conflict,
+        view: &View,
+        document: Option<DocumentLifetime>,
+    ) -> Self {
+        Self { lifetime: Lifetime::under(conflict, view, document), ..self }
     }
 
     /// Adds the version of a key in a consistent keyspace.

@@ -24,7 +24,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use shoal_client::lifetime::Lifetime;
-use shoal_protocol::object::{ContentType, DEPTH_MAX, DocumentLifetime, Element, Value, View};
+use shoal_protocol::object::{
+    Conflict, ContentType, DEPTH_MAX, DocumentLifetime, Element, Value, View,
+};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::WallTime;
 
@@ -153,9 +155,14 @@ impl<'a> RecordDocument<'a> {
 
     /// Adds the lifetime, if anything in the row expires. The values of a register show all of
     /// theirs.
-    pub fn expiring(self, view: &View, document: Option<DocumentLifetime>) -> Self {
+    pub fn expiring(
+        self,
+        conflict: Conflict,
+        view: &View,
+        document: Option<DocumentLifetime>,
+    ) -> Self {
         Self {
-            lifetime: Lifetime::of(view, document)
+            lifetime: Lifetime::under(conflict, view, document)
                 .filter(|_| !matches!(view, View::Register { .. })),
             ..self
         }

@@ -12,7 +12,7 @@ use shoal_protocol::client::{
     ClientRequest, ClientResponse, Cursor, DataRequest, KeyspaceInfo, KeyspaceSpec, Page, Row,
     Scan, ScanScope,
 };
-use shoal_protocol::object::{Object, Skim, Versioned, View};
+use shoal_protocol::object::{Conflict, Object, Skim, Versioned, View};
 use shoal_protocol::time::WallTime;
 
 use super::accept::prefers_events;
@@ -203,7 +203,7 @@ pub(super) fn record_of(
     row: &Row,
 ) -> Result<Option<String>, Problem> {
     if spec.kind.has_versions() && !row.object.is_empty() {
-        return versioned_record(representation, row);
+        return versioned_record(spec.conflict(), representation, row);
     }
     let skim = (!row.object.is_empty()).then(|| Skim::of(&row.object, spec.conflict(), now));
     let skim = skim.transpose().map_err(Problem::damaged)?;
@@ -223,14 +223,18 @@ pub(super) fn record_of(
     let mut text = Vec::with_capacity(row_bytes(row) + MEMBERS_BYTES);
     let written = match (representation, skim) {
         (Representation::Document, Some(skim)) => {
-            serde_json::to_writer(&mut text, &DocumentRow::of_skim(collection, key, skim, context))
+            let document = DocumentRow::of_skim(collection, key, skim, spec.conflict(), context);
+            serde_json::to_writer(&mut text, &document)
         }
         // A key alone has the same JSON in both representations.
         (Representation::Document | Representation::Record, skim) => {
             let (lifetime, view) =
                 skim.map_or((None, View::Absent), |skim| (skim.lifetime, skim.into_view()));
-            let record =
-                RecordDocument::new(collection, key, &view, context).expiring(&view, lifetime);
+            let record = RecordDocument::new(collection, key, &view, context).expiring(
+                spec.conflict(),
+                &view,
+                lifetime,
+            );
             serde_json::to_writer(&mut text, &record)
         }
     };
@@ -239,7 +243,11 @@ pub(super) fn record_of(
 }
 
 /// Does the same for a row of a consistent keyspace, whose ledger has the version and the expiry.
-fn versioned_record(representation: Representation, row: &Row) -> Result<Option<String>, Problem> {
+fn versioned_record(
+    conflict: Conflict,
+    representation: Representation,
+    row: &Row,
+) -> Result<Option<String>, Problem> {
     let object = Object::decode_shared(&row.object).map_err(Problem::damaged)?;
     let state = Versioned::of(&object).ok_or_else(Problem::unexpected_response)?;
     let Some(value) = state.expiring_value() else { return Ok(None) };
@@ -252,12 +260,12 @@ fn versioned_record(representation: Representation, row: &Row) -> Result<Option<
     let text = match representation {
         Representation::Document => serde_json::to_string(
             &DocumentRow::new(collection, key, &view, context)
-                .expiring(&view, None)
+                .expiring(conflict, &view, None)
                 .versioned(versioning),
         ),
         Representation::Record => serde_json::to_string(
             &RecordDocument::new(collection, key, &view, context)
-                .expiring(&view, None)
+                .expiring(conflict, &view, None)
                 .versioned(versioning),
         ),
     };

@@ -9,7 +9,7 @@ use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
 use serde_json::value::{RawValue, to_raw_value};
 use shoal_protocol::address::Place;
-use shoal_protocol::object::{ContentType, DocumentLifetime, View};
+use shoal_protocol::object::{Conflict, ContentType, DocumentLifetime, View};
 
 use super::parameters::Representation;
 use super::{JSON, Problem};
@@ -21,6 +21,7 @@ use crate::json::reports::Versioning;
 pub(super) struct ShownKey {
     pub(super) place: Place,
     pub(super) view: View,
+    pub(super) conflict: Conflict,
     pub(super) lifetime: Option<DocumentLifetime>,
     pub(super) context: String,
     pub(super) versioning: Versioning,
@@ -32,16 +33,21 @@ pub(super) struct ShownKey {
 impl ShownKey {
     /// Writes the record or the document.
     pub(super) fn json(self) -> Result<Box<RawValue>, Problem> {
-        let Self { place, view, lifetime, context, versioning, weak, representation } = self;
+        let Self { place, view, conflict, lifetime, context, versioning, weak, representation } =
+            self;
         let Place { collection, key, .. } = &place;
         let text = match representation {
             Representation::Record => {
                 let row = RecordDocument::new(collection, key, &view, Some(context));
-                to_raw_value(&row.expiring(&view, lifetime).versioned(versioning).weak(weak))
+                to_raw_value(
+                    &row.expiring(conflict, &view, lifetime).versioned(versioning).weak(weak),
+                )
             }
             Representation::Document => {
                 let row = DocumentRow::new(collection, key, &view, Some(context));
-                to_raw_value(&row.expiring(&view, lifetime).versioned(versioning).weak(weak))
+                to_raw_value(
+                    &row.expiring(conflict, &view, lifetime).versioned(versioning).weak(weak),
+                )
             }
         };
         text.map_err(Problem::damaged)

@@ -109,7 +109,16 @@ impl AddressedObject {
             } else {
                 let lifetime = object.document_lifetime(conflict, now);
                 let context = context::text(&context);
-                show(ShownKey { place, view, lifetime, context, versioning, weak, representation })
+                show(ShownKey {
+                    place,
+                    view,
+                    conflict,
+                    lifetime,
+                    context,
+                    versioning,
+                    weak,
+                    representation,
+                })
             };
             Ok(FoundRecord { record, context, version: versioning.version })
         };

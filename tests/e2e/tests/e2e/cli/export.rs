@@ -16,6 +16,25 @@ fn plain_rows(dev: &Dev, selection: &str) -> Vec<Value> {
 }
 
 #[test]
+fn under_delete_wins_no_field_is_shown_to_outlive_its_document() {
+    let dev = Dev::start_one();
+    let ok = |command: &str| run(&dev, command).ok();
+    ok(r#"put docs/carts/1 {"to":{"city":"Turin"}} --document --expires-in 3600"#);
+    ok(r#"patch docs/carts/1 {"coupon":"a","to":{"zip":"10121"}}"#);
+    ok(r#"patch docs/carts/1 {"to":{"code":"b"}} --expires-in 1800"#);
+
+    let lifetime = &plain_rows(&dev, "docs/carts")[0]["lifetime"];
+    let end = &lifetime["expires_at"];
+    let code = &lifetime["fields"]["to"]["fields"]["code"];
+    let to = json!({ "expires_at": end, "fields": { "code": code } });
+    assert_eq!(*lifetime, json!({ "expires_at": end, "fields": { "to": to } }));
+    assert!(code["expires_at"].as_u64().unwrap() < end.as_u64().unwrap());
+
+    let found: Value = serde_json::from_str(&ok("find docs/carts --json")).unwrap();
+    assert_eq!(found["lifetime"], *lifetime);
+}
+
+#[test]
 fn an_export_takes_a_collection_or_a_query_and_prints_plain_documents_or_csv() {
     let dev = Dev::start_one();
     let ok = |command: &str| run(&dev, command).ok();
