@@ -57,6 +57,7 @@ pub fn operate(intent: &Intent<'_>) -> Operate {
         w: intent.w,
         quorum: intent.quorum,
         level: intent.level,
+        is_lifetime_new: false,
     }
 }
 

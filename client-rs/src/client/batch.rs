@@ -536,8 +536,10 @@ impl Batch {
         };
         let count = left.iter().take(BATCH_COUNT_MAX).take_while(is_within).count();
         let (now, later) = left.split_at(count.max(1));
-        let intents = now.iter().filter_map(|at| self.items[*at].intent());
-        let requests = intents.map(|intent| BatchItem::Operate(request(&intent))).collect();
+        let items = now.iter().map(|at| &self.items[*at]);
+        let operates =
+            items.filter_map(|item| Some(item.key.with_lifetime_rule(request(&item.intent()?))));
+        let requests = operates.map(BatchItem::Operate).collect();
         let responses =
             self.send_request(session, requests, Repeat::CountsAgain, deadline).await.response;
         for (at, response) in now.iter().zip(responses) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_protocol::address::{Address, Place};
 use shoal_protocol::causality::EncodedContext;
-use shoal_protocol::client::{NodeEndpoint, Written};
+use shoal_protocol::client::{NodeEndpoint, Operate, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Partition;
 use shoal_protocol::object::{Conflict, Object, Operation, TypeTag};
@@ -453,6 +453,11 @@ impl Key {
     ) -> Intent<'a> {
         let Options { w, quorum, level, .. } = self.options;
         Intent { place: &self.place, spec: &self.info.spec, operation, observed, w, quorum, level }
+    }
+
+    /// Tells the node that binds an operation whether the handle has `new_lifetime`.
+    pub(super) fn with_lifetime_rule(&self, operate: Operate) -> Operate {
+        Operate { is_lifetime_new: self.options.is_lifetime_new, ..operate }
     }
 
     /// Returns the partition of the key.

@@ -327,7 +327,7 @@ impl Engine {
         operate: Operate,
         deadline: Instant,
     ) -> Result<Written, Error> {
-        let request = ClientRequest::Data(DataRequest::Operate(operate));
+        let request = ClientRequest::Data(DataRequest::Operate(key.with_lifetime_rule(operate)));
         let session = self.session(deadline).await?;
         let call = Call::new(request, Repeat::CountsAgain, key.partition(), deadline);
         let response = self.send_request(session.grant(), call).await;

@@ -205,6 +205,9 @@ pub struct Operate {
     /// The regions that need a quorum; `None` for the keyspace's setting.
     #[serde(default)]
     pub level: Option<Level>,
+    /// Whether fields without an expiry stay so, instead of ending with their document.
+    #[serde(default)]
+    pub is_lifetime_new: bool,
 }
 
 /// An operation without a session, from a client that keeps a copy of the object. Such a client has

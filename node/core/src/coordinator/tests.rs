@@ -366,6 +366,7 @@ fn a_mint_is_never_tried_at_a_second_replica() {
         w: None,
         quorum: None,
         level: None,
+        is_lifetime_new: false,
     }));
     scene.down(1);
     insta::assert_snapshot!(scene.trace);

@@ -334,6 +334,7 @@ mod tests {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         original.request(ClientRequest::Data(DataRequest::Operate(operate))).unwrap();
 

@@ -224,7 +224,9 @@ impl NumberedTask {
         }
 
         let mut adapted = operation.clone();
-        inherit_lifetime(found, &mut adapted, conflict, wall);
+        if !self.operate.is_lifetime_new {
+            inherit_lifetime(found, &mut adapted, conflict, wall);
+        }
         let delta = numbered.bind_as(&adapted, found, wall)?.encode();
         // The delta can exceed what a session may send, if it resets very many counters. The
         // operation then goes without its session, and a replica binds it.

@@ -113,7 +113,15 @@ mod tests {
         {
             let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: "k".into() };
             let context = Some(EncodedContext("seen".into()));
-            let operate = Operate { place, operation, context, w: None, quorum: None, level: None };
+            let operate = Operate {
+                place,
+                operation,
+                context,
+                w: None,
+                quorum: None,
+                level: None,
+                is_lifetime_new: false,
+            };
             assert_eq!(operate.into_fallback().context.is_some(), has_context);
         }
     }

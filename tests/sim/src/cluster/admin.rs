@@ -320,6 +320,7 @@ impl Sim {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         for _ in 0..3 {
             let other = self.world.dice.index(self.world.nodes());

@@ -381,7 +381,15 @@ impl Cluster for Sim {
         let (w, quorum) = if observed.is_some() { (None, None) } else { self.draw_quorum() };
         // A region that is cut off takes weak writes, for which the horizon must wait.
         let level = (w.is_some() && !self.scenario.regions.is_empty()).then_some(Level::Local);
-        let operate = Operate { place: place.clone(), operation, context, w, quorum, level };
+        let operate = Operate {
+            place: place.clone(),
+            operation,
+            context,
+            w,
+            quorum,
+            level,
+            is_lifetime_new: false,
+        };
         let response = self.send_any(DataRequest::Operate(operate));
         match self.outcome(response) {
             // One ack is the quorum of a small region, but reads elsewhere may miss the write.

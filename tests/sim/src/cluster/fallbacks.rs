@@ -56,6 +56,7 @@ impl Sim {
             w: None,
             quorum,
             level: None,
+            is_lifetime_new: false,
         };
         match self.insist(alive, &ClientRequest::Data(DataRequest::Operate(operate))) {
             Some(Ok(ClientResponse::Written(written)))

@@ -55,6 +55,7 @@ impl Sim {
                 w: None,
                 quorum: None,
                 level: None,
+                is_lifetime_new: false,
             };
             self.demand(node, &ClientRequest::Data(DataRequest::Operate(operate.clone())));
             self.demand(

@@ -159,6 +159,7 @@ impl NumberedClients {
             w,
             quorum,
             level: None,
+            is_lifetime_new: false,
         });
         let request = ClientRequest::Data(DataRequest::Numbered { operate, number, is_exact });
         let call = Box::new(ClientCall::new(world.dice.pick(&[400, 1_500, 4_000]), request));

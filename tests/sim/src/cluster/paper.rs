@@ -222,7 +222,15 @@ impl Tale {
 /// Returns a request that replaces what was `read` by a string.
 fn replace(place: Place, value: &str, read: Option<&EncodedContext>, w: u8) -> Operate {
     let operation = Operation::Replace { value: Value::json(format!("\"{value}\"")) };
-    Operate { place, operation, context: read.cloned(), w: Some(w), quorum: None, level: None }
+    Operate {
+        place,
+        operation,
+        context: read.cloned(),
+        w: Some(w),
+        quorum: None,
+        level: None,
+        is_lifetime_new: false,
+    }
 }
 
 /// Returns whether a node serves, reaches all running nodes, and has nothing left to pull or to

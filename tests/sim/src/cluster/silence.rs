@@ -101,6 +101,7 @@ impl Adds {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         let began = sim.world.now;
         match sim.request(

@@ -198,6 +198,7 @@ impl Stage {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         self.response_to(node, &ClientRequest::Data(DataRequest::Operate(operate))).map(drop)
     }

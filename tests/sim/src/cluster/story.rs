@@ -294,6 +294,7 @@ impl Sim {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         let response = self.insist_long(node, &ClientRequest::Data(DataRequest::Operate(operate)));
         if !matches!(response, Some(ClientResponse::Written(_))) {
@@ -310,6 +311,7 @@ impl Sim {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         let response = self.request(
             node,

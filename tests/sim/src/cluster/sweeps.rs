@@ -74,6 +74,7 @@ impl Sim {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         ClientRequest::Data(DataRequest::Operate(operate))
     }

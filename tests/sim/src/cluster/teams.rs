@@ -297,6 +297,7 @@ pub fn addition(place: Place) -> Operate {
         w: None,
         quorum: None,
         level: None,
+        is_lifetime_new: false,
     }
 }
 

@@ -183,7 +183,8 @@ impl Users {
         let operation = change.operation.clone();
         let context = observed.and_then(|observed| observed.contexts.first().cloned());
         let (w, quorum) = if change.adds == 0 { (None, None) } else { cluster.draw_quorum() };
-        let operate = Operate { place, operation, context, w, quorum, level: None };
+        let operate =
+            Operate { place, operation, context, w, quorum, level: None, is_lifetime_new: false };
         self.numbered.push(KeptNumbered { key, grant, number, operate, change, is_acked: false });
         if cluster.dice().percent(85) {
             self.send_numbered(cluster, self.numbered.len() - 1);

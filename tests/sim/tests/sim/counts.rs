@@ -61,8 +61,15 @@ impl Shop {
             DataRequest::Propose(Proposal { place, write, is_failover: false })
         } else {
             let operation = whole_write(&json).unwrap();
-            let operate =
-                Operate { place, operation, context: None, w: None, quorum: None, level: None };
+            let operate = Operate {
+                place,
+                operation,
+                context: None,
+                w: None,
+                quorum: None,
+                level: None,
+                is_lifetime_new: false,
+            };
             DataRequest::Operate(operate)
         };
         self.stage.demand(&ClientRequest::Data(request));

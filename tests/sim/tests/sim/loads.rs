@@ -56,8 +56,15 @@ impl Loading {
 
     fn operate(&mut self, key: u32, operation: Operation) {
         let place = place(self.keyspace, key);
-        let operate =
-            Operate { place, operation, context: None, w: None, quorum: None, level: None };
+        let operate = Operate {
+            place,
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+            is_lifetime_new: false,
+        };
         self.stage.send(0, DataRequest::Operate(operate)).unwrap();
     }
 

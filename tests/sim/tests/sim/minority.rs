@@ -30,6 +30,7 @@ fn write_weakly(stage: &mut Stage, keyspace: KeyspaceId, key: u32, operation: Op
         w: Some(1),
         quorum: None,
         level: None,
+        is_lifetime_new: false,
     };
     stage.send(0, DataRequest::Operate(operate)).unwrap();
 }
@@ -66,6 +67,7 @@ fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
             w: Some(1),
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         stage
             .send(

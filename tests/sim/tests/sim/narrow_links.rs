@@ -34,7 +34,15 @@ fn conditional_put(stage: &Stage, place: Place, value: Value) -> ClientRequest {
 
 fn merging_put(place: Place, level: Option<Level>) -> ClientRequest {
     let operation = Operation::AddSibling { value: large_value() };
-    let operate = Operate { place, operation, context: None, w: None, quorum: None, level };
+    let operate = Operate {
+        place,
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+        level,
+        is_lifetime_new: false,
+    };
     ClientRequest::Data(DataRequest::Operate(operate))
 }
 

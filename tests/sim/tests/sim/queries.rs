@@ -208,7 +208,15 @@ fn a_combination_of_two_writes_is_found() -> bool {
     let put = Operation::Put { value: Value::json(r#""text""#.to_owned()) };
     let operation = Operation::MapUpdate { field: "a".into(), operation: Box::new(put) };
     let place = Place { keyspace: replicas.keyspace, collection: "room".into(), key: "x".into() };
-    let operate = Operate { place, operation, context: None, w: None, quorum: None, level: None };
+    let operate = Operate {
+        place,
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+        is_lifetime_new: false,
+    };
     replicas.stage.send(0, DataRequest::Operate(operate)).unwrap();
     replicas.stage.act(Act::Boot(1));
     replicas.stage.pause(30);
@@ -225,7 +233,15 @@ fn a_combination_with_a_relayed_write_is_found() -> bool {
     let put = Operation::Put { value: Value::json(r#""text""#.to_owned()) };
     let operation = Operation::MapUpdate { field: "a".into(), operation: Box::new(put) };
     let place = Place { keyspace: replicas.keyspace, collection: "room".into(), key: "x".into() };
-    let operate = Operate { place, operation, context: None, w: None, quorum: None, level: None };
+    let operate = Operate {
+        place,
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+        is_lifetime_new: false,
+    };
     replicas.stage.send(3, DataRequest::Operate(operate)).unwrap();
     replicas.stage.pause(1);
 
@@ -405,7 +421,15 @@ fn addition(place: Place) -> Operate {
         field: "a".into(),
         operation: Operation::CounterAdd { by: 1 }.into(),
     };
-    Operate { place, operation, context: None, w: None, quorum: None, level: None }
+    Operate {
+        place,
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+        is_lifetime_new: false,
+    }
 }
 
 #[test]

@@ -60,6 +60,7 @@ fn operate(
                 w: None,
                 quorum: None,
                 level: None,
+                is_lifetime_new: false,
             }),
         )
         .map(drop)

@@ -31,7 +31,15 @@ fn keys(stage: &mut Stage, mut scan: Scan) -> Vec<Bytes> {
 }
 
 fn operate(stage: &mut Stage, place: Place, operation: Operation) {
-    let operate = Operate { place, operation, context: None, w: None, quorum: None, level: None };
+    let operate = Operate {
+        place,
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+        is_lifetime_new: false,
+    };
     stage.send(1, DataRequest::Operate(operate)).expect("a quorum runs");
 }
 

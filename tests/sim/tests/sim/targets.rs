@@ -48,7 +48,15 @@ fn miss(stage: &mut Stage, keyspace: KeyspaceId, keys_count: u32, operation: &Op
 
 fn request(keyspace: KeyspaceId, key: u32, operation: Operation) -> Operate {
     let place = Stage::place(keyspace, key);
-    Operate { place, operation, context: None, w: None, quorum: None, level: None }
+    Operate {
+        place,
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+        is_lifetime_new: false,
+    }
 }
 
 /// Returns the request as a plain HTTP client sends it, or as one with a session.

@@ -13,6 +13,7 @@ fn blind_put() -> DataRequest {
         w: None,
         quorum: None,
         level: None,
+        is_lifetime_new: false,
     })
 }
 
@@ -52,6 +53,7 @@ fn a_whole_write_ends_when_the_read_before_it_fails() {
         w: None,
         quorum: None,
         level: None,
+        is_lifetime_new: false,
     }));
     scene.wait(500);
     assert!(!scene.trace.contains("mint"), "{}", scene.trace);
@@ -68,6 +70,7 @@ fn a_removal_takes_content_that_only_other_replicas_hold() {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         scene.start(DataRequest::Operate(operate));
         scene.respond(1, scene.state(&Object::default()));

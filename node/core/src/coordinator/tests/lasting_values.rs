@@ -36,6 +36,7 @@ fn is_refused(content_type: &str, expires_at: Option<WallTime>) -> Vec<bool> {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         [DataRequest::Write(write), DataRequest::Operate(operate)]
     });

@@ -35,6 +35,7 @@ impl Scene {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         scene.start(DataRequest::Operate(operate));
         scene

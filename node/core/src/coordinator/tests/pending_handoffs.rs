@@ -210,6 +210,7 @@ fn if_no_primary_can_be_reached_fallbacks_take_writes_but_no_unbound_removal() {
         w: None,
         quorum,
         level: None,
+        is_lifetime_new: false,
     };
     scene.trace.clear();
     scene.start(DataRequest::Operate(operate));

@@ -15,6 +15,7 @@ fn weak_put() -> Operate {
         w: Some(1),
         quorum: Some(QuorumMode::Sloppy),
         level: None,
+        is_lifetime_new: false,
     }
 }
 

@@ -143,6 +143,7 @@ fn a_removal_that_still_reads_its_key_ends_when_its_client_leaves() {
         w: None,
         quorum: None,
         level: None,
+        is_lifetime_new: false,
     };
     scene.start(DataRequest::Operate(removal.clone()));
     scene.start_batch(vec![BatchItem::Operate(removal)]);
@@ -167,6 +168,7 @@ fn small_removals_count_with_the_context_that_they_have_read() {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         }));
         while let Some((request_id, _)) =
             scene.requests.pop().filter(|_| !scene.trace.ends_with("actors\n"))

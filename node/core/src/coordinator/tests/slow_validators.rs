@@ -22,6 +22,7 @@ fn operate() -> DataRequest {
         w: None,
         quorum: None,
         level: None,
+        is_lifetime_new: false,
     })
 }
 

@@ -8,7 +8,15 @@ use super::*;
 const ADD: Operation = Operation::CounterAdd { by: 1 };
 
 fn operate(operation: Operation, w: Option<u8>) -> client::Operate {
-    client::Operate { place: place(), operation, context: None, w, quorum: None, level: None }
+    client::Operate {
+        place: place(),
+        operation,
+        context: None,
+        w,
+        quorum: None,
+        level: None,
+        is_lifetime_new: false,
+    }
 }
 
 fn numbered(number: u32, operate: client::Operate) -> DataRequest {

@@ -74,7 +74,15 @@ impl Write {
         // In an expiring keyspace, a row has one value and no removals.
         let offline = offline.filter(|_| info.spec.ttl_max_s().is_none());
 
-        let operate = Operate { place, operation, context: None, w: None, quorum: None, level };
+        let operate = Operate {
+            place,
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level,
+            is_lifetime_new: false,
+        };
         let mut write = Self::unbound(cluster, info, operate, observed, offline)?;
         write.content.returns_delta = true;
         Ok(write)
@@ -110,6 +118,7 @@ impl Write {
             dated_after: Hlc::default(),
             offline,
             seen_totals,
+            is_lifetime_new: operate.is_lifetime_new,
         };
         let wanted = validate::Wanted {
             w: operate.w,
@@ -169,7 +178,8 @@ impl Write {
         let conflict = self.conflict(cluster);
         let wall = cluster.now.wall;
         // A bound delta cannot be changed. If it would lose, the client must bind it again.
-        let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.content.payload
+        let Payload::Unbound { operation, observed, dated_after, is_lifetime_new, .. } =
+            &mut self.content.payload
         else {
             return self
                 .superseded_in(read, wall)
@@ -209,7 +219,9 @@ impl Write {
             if operation.changes_fields() && !operation.observes() && operation.value().is_none() {
                 *observed = None;
             }
-            inherit_lifetime(&found, operation, conflict, wall);
+            if !*is_lifetime_new {
+                inherit_lifetime(&found, operation, conflict, wall);
+            }
             *dated_after = found.hlc_before(operation);
             // Use the context only if the operation depends on the content that was found. At a
             // busy key, each replica can lack a part of what was read, and might refuse the write

@@ -65,6 +65,8 @@ pub(crate) enum Payload {
         is_blind: bool,
         offline: Option<Box<OfflineTerms>>,
         seen_totals: Option<Box<SeenTotals>>,
+        /// As in `Operate`.
+        is_lifetime_new: bool,
     },
     /// Dropped to free memory, because every replica was sent the write.
     Sent,
@@ -148,6 +150,7 @@ impl Payload {
                 is_blind,
                 offline,
                 seen_totals,
+                is_lifetime_new: _,
             } => {
                 let operation = operation.clone();
                 let offline = offline.clone();

@@ -166,6 +166,7 @@ impl AddressedObject {
                 w: writing.w,
                 quorum,
                 level: writing.level,
+                is_lifetime_new: false,
             };
             let written = if let Some(WriteNumber { session, number }) = numbered {
                 let is_exact = writing.fallback == Some(false);

@@ -75,7 +75,15 @@ async fn a_scan_with_any_cursor_returns_no_row_of_another_collection() {
     for collection in others.chain([OWN.to_owned(), OWN.to_owned()]) {
         let place = Place { keyspace, collection: collection.into(), key: "k".into() };
         let operation = Operation::AddSibling { value: Value::json("1") };
-        let write = Operate { place, operation, context: None, w: None, quorum: None, level: None };
+        let write = Operate {
+            place,
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+            is_lifetime_new: false,
+        };
         assert!(
             send_request(&mut caller, ClientRequest::Data(DataRequest::Operate(write)))
                 .await

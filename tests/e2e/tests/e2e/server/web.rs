@@ -30,6 +30,7 @@ async fn puts_and_gets(page: &mut Page) {
         w: None,
         quorum: None,
         level: None,
+        is_lifetime_new: false,
     };
     assert!(matches!(
         page.send_request(ClientRequest::Data(DataRequest::Operate(put))).await,

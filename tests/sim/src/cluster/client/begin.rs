@@ -108,6 +108,7 @@ impl Client {
             w,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         });
         let write =
             history.begin_write(key, Write { operation, observed, bound: None, fate: Fate::Open });

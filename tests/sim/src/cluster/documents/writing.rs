@@ -123,6 +123,7 @@ impl Application<'_> {
                 w: None,
                 quorum: Some(QuorumMode::Strict),
                 level: None,
+                is_lifetime_new: false,
             };
             self.send(DataRequest::Operate(operate), Awaited::Write(unsettled));
         }

@@ -290,6 +290,7 @@ fn operate(place: Place, operation: Operation) -> ClientRequest {
         w: None,
         quorum: None,
         level: None,
+        is_lifetime_new: false,
     }))
 }
 

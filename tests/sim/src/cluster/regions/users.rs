@@ -179,7 +179,15 @@ impl Users<'_> {
     ) -> DataRequest {
         let place = self.place(key);
         let level = Some(level);
-        let operate = Operate { place, operation, context: None, w: None, quorum: None, level };
+        let operate = Operate {
+            place,
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level,
+            is_lifetime_new: false,
+        };
         match self.sim.world.dice.index(3) {
             0 => DataRequest::Operate(operate),
             1 => DataRequest::Numbered { operate: Box::new(operate), number: 1, is_exact: false },

@@ -128,8 +128,15 @@ impl Stage {
     ) -> Result<(), RequestError> {
         let place = place(keyspace, key);
         let operation = Operation::AddSibling { value: Value::json(VALUE) };
-        let operate =
-            Operate { place, operation, context: None, w: None, quorum: None, level: Some(level) };
+        let operate = Operate {
+            place,
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level: Some(level),
+            is_lifetime_new: false,
+        };
         self.send(node, DataRequest::Operate(operate)).map(drop)
     }
 

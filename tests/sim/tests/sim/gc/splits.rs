@@ -32,6 +32,7 @@ fn weak(keyspace: KeyspaceId, key: u32) -> Operate {
         w: Some(1),
         quorum: None,
         level: None,
+        is_lifetime_new: false,
     }
 }
 

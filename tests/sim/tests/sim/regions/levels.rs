@@ -84,6 +84,7 @@ fn a_numbered_addition_that_is_repeated_across_a_split_counts_once() {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         });
         let attempt =
             stage.begin(node, DataRequest::Numbered { operate, number: 1, is_exact: false });
@@ -134,6 +135,7 @@ fn a_context_from_beyond_a_split_is_stale_and_not_lost() {
         w: None,
         quorum: None,
         level: None,
+        is_lifetime_new: false,
     };
     let Ok(ClientResponse::Written(written)) = stage.send(2, DataRequest::Operate(operate)) else {
         panic!("no ack")
@@ -157,7 +159,15 @@ fn a_repeated_write_hides_no_field_in_a_region_that_has_missed_its_replacement()
     stage.pause(5);
     let operate = |key, operation, level| {
         let place = Stage::place(shop, key);
-        Operate { place, operation, context: None, w: None, quorum: None, level: Some(level) }
+        Operate {
+            place,
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level: Some(level),
+            is_lifetime_new: false,
+        }
     };
     for key in 0..2 {
         let created = operate(key, whole_write(r#"{"price":30}"#).unwrap(), Level::Each);

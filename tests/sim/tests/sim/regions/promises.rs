@@ -121,6 +121,7 @@ fn a_client_that_fails_over_reads_its_own_write() {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         let Ok(ClientResponse::Written(written)) = stage.send(0, DataRequest::Operate(add)) else {
             panic!("no ack")
@@ -152,6 +153,7 @@ fn a_write_that_a_read_has_fetched_stays_in_the_new_region() {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         let Ok(ClientResponse::Written(written)) = stage.send(0, DataRequest::Operate(add)) else {
             panic!("no ack")
@@ -187,6 +189,7 @@ fn a_write_that_a_read_has_found_at_one_replica_reaches_a_quorum() {
             w: Some(1),
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         };
         let Ok(ClientResponse::Written(written)) = stage.send(1, DataRequest::Operate(add)) else {
             panic!("no ack")

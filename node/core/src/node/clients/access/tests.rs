@@ -86,7 +86,15 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
         }
         DataRequest::Write(_) => {
             let operation = Operation::CounterAdd { by: 1 };
-            DataRequest::Operate(Operate { place, operation, context, w, quorum, level: None })
+            DataRequest::Operate(Operate {
+                place,
+                operation,
+                context,
+                w,
+                quorum,
+                level: None,
+                is_lifetime_new: false,
+            })
         }
         DataRequest::Operate(_) => DataRequest::Scan(scan(place.keyspace, ScanScope::Partition(1))),
         DataRequest::Scan(Scan { scope: ScanScope::Partition(_), .. }) => {
@@ -130,7 +138,15 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
         }
         DataRequest::GetPart(..) => {
             let operation = Operation::CounterAdd { by: 1 };
-            let operate = Operate { place, operation, context, w, quorum, level: None };
+            let operate = Operate {
+                place,
+                operation,
+                context,
+                w,
+                quorum,
+                level: None,
+                is_lifetime_new: false,
+            };
             DataRequest::Numbered { operate: Box::new(operate), number: 1, is_exact: false }
         }
         DataRequest::Numbered { .. } => {

@@ -209,7 +209,15 @@ fn tampered(real: impl Strategy<Value = Bytes>) -> impl Strategy<Value = Bytes> 
 
 fn replace(place: Place, json: &str, context: Option<EncodedContext>) -> Operate {
     let operation = Operation::Replace { value: Value::json(json.to_owned()) };
-    Operate { place, operation, context, w: None, quorum: None, level: None }
+    Operate {
+        place,
+        operation,
+        context,
+        w: None,
+        quorum: None,
+        level: None,
+        is_lifetime_new: false,
+    }
 }
 
 async fn put(caller: &mut Caller, place: Place, json: &str) {

@@ -80,6 +80,7 @@ impl PublicSite {
             w: None,
             quorum: None,
             level: None,
+            is_lifetime_new: false,
         }))
     }
 }
