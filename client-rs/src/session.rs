@@ -140,6 +140,9 @@ pub struct BoundOperation {
     /// The regions that need a quorum; `None` for the keyspace's setting.
     #[serde(default)]
     pub level: Option<Level>,
+    /// See `Write::document_end`.
+    #[serde(default)]
+    pub document_end: Option<WallTime>,
 }
 
 impl BoundOperation {
@@ -165,6 +168,7 @@ impl BoundOperation {
             must_win: false,
             has_read: self.has_read,
             level: self.level,
+            document_end: self.document_end,
         }
     }
 }
@@ -283,6 +287,9 @@ impl Session {
 
         let contexts = observed.contexts.clone();
         let has_read = matches!(operation, Operation::Patch(_)) && !contexts.is_empty();
+        let document = observed.object.document_lifetime(spec.conflict(), WallTime(0));
+        let document_end =
+            document.filter(|_| operation.is_whole_write()).and_then(|seen| seen.expires_at);
         Ok(BoundOperation {
             grant: self.grant,
             place: place.clone(),
@@ -293,6 +300,7 @@ impl Session {
             quorum,
             has_read,
             level,
+            document_end,
         })
     }
 

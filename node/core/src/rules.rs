@@ -65,6 +65,8 @@ pub enum Rule {
     FieldsAreChecked,
     /// A field that would get no expiry gets that of its document.
     FieldsEndWithDocument,
+    /// A put prolongs the fields that end with its document, also those that it has not seen.
+    PutsProlongFields,
     /// A node that has just rejoined the others does not rely on the dates that it holds.
     RejoinersCheckDates,
     /// The reads of a backup include each replica whose feed position it notes.

@@ -19,5 +19,6 @@ pub(crate) fn bound(n: u64) -> BoundOperation {
         w: None,
         quorum: None,
         level: None,
+        document_end: None,
     }
 }

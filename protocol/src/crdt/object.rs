@@ -103,6 +103,7 @@ pub(crate) mod offline;
 mod operation;
 pub(crate) mod patch;
 pub(crate) mod projection;
+mod prolonging;
 mod refusal;
 pub(crate) mod register;
 mod removed;

@@ -186,6 +186,10 @@ pub struct Write {
     /// The regions that need a quorum; `None` for the keyspace's setting.
     #[serde(default)]
     pub level: Option<Level>,
+    /// For a put of a document, the expiry of the document that its writer has seen. If the put
+    /// ends later, the node also prolongs the fields that have been added since.
+    #[serde(default)]
+    pub document_end: Option<WallTime>,
 }
 
 /// An operation without a session, which a replica must mint.

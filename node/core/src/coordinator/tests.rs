@@ -263,6 +263,7 @@ fn bound(delta: Bytes) -> client::Write {
         must_win: false,
         has_read: false,
         level: None,
+        document_end: None,
     }
 }
 

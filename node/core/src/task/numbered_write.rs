@@ -24,7 +24,8 @@ use shoal_protocol::access::{Right, Verdict};
 use shoal_protocol::causality::{Context, EncodedContext};
 use shoal_protocol::client::{ClientResponse, DataRequest, Get, KeyspaceSpec, Operate, Write};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::{Footprint, Numbered, Object, Operation};
+use shoal_protocol::object::{Conflict, Footprint, Numbered, Object, Operation};
+use shoal_protocol::time::WallTime;
 
 use super::transaction::key_action;
 use super::{Call, RequestResult, TaskContext};
@@ -247,6 +248,7 @@ impl NumberedTask {
             // For an edit, this only spares the replicas the question whether the key has a type.
             has_read: matches!(operation, Operation::Patch(_)) || operation.value().is_none(),
             level: self.operate.level,
+            document_end: end_to_prolong(operation, found, seen.as_ref(), conflict, wall),
         }))
     }
 
@@ -302,6 +304,19 @@ impl NumberedTask {
     fn is_relaxed(&self) -> bool {
         self.spec.is_relaxed_write(self.operate.w, self.operate.quorum)
     }
+}
+
+/// Returns the end of the document that was `found`, if a put must prolong fields that it has not
+/// `seen`. Only then is the write worth another read.
+fn end_to_prolong(
+    operation: &Operation,
+    found: &Object,
+    seen: Option<&Context>,
+    conflict: Conflict,
+    wall: WallTime,
+) -> Option<WallTime> {
+    found.with_fields_prolonged(operation.document_lifetime()?, seen?, conflict, wall)?;
+    found.document_lifetime(conflict, wall)?.expires_at
 }
 
 /// The error for a read that has returned no object.

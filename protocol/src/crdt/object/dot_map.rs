@@ -1,8 +1,8 @@
 //! Values by dot, in order: the siblings of a register, or the dots of a flag or of a set element.
 //!
 //! Invariant: of two values under one dot the greater one stays, so that replicas agree. There are
-//! two only when a value was emptied (`expiry`) or purged (`included`), when two nodes bound one
-//! numbered write, or when a session reused the dot.
+//! two only when a value was emptied (`expiry`), purged (`included`) or prolonged (`prolonging`),
+//! when two nodes bound one numbered write, or when a session reused the dot.
 
 use crate::causality::{Context, Dot};
 use crate::object::join::{DotStore, Join};

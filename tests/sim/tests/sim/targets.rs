@@ -9,7 +9,9 @@ use shoal_protocol::client::{
 use shoal_protocol::document::{Document, merge_patch, whole_write};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
-use shoal_protocol::object::{Conflict, Element, Operation, Patch, Value, View};
+use shoal_protocol::object::{
+    Conflict, Element, Object, Operation, Patch, SeenTotals, Value, View,
+};
 use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::faults::{Act, Talk};
 use shoal_sim::cluster::stage::{Stage, USUAL};
@@ -213,4 +215,73 @@ fn patched_fields_end_with_their_document() {
             })
         });
     }
+}
+
+#[test]
+fn a_put_prolongs_the_fields_that_were_added_since_its_read() {
+    for conflict in [Conflict::Lww, Conflict::Siblings, Conflict::DeleteWins] {
+        needs(Rule::PutsProlongFields, || {
+            let (mut stage, keyspace) = cluster(conflict);
+            let now = client_clock(stage.now(), 0).wall;
+            let in_hours = |hours: u64| WallTime(now.0 + hours * 3_600_000);
+            let code_end = in_hours(1);
+            let end = in_hours(2);
+            let later = in_hours(3);
+            let cart = r#"{"user":"ada"}"#;
+            miss(&mut stage, keyspace, 6, &until(whole_write(cart).unwrap(), Some(end)));
+            let reads: Vec<_> = (0..6).map(|key| observe(&mut stage, keyspace, key)).collect();
+
+            // Only the code has a lifetime of its own.
+            let coupon = until(merge_patch(r#"{"coupon":{"id":"a"}}"#).unwrap(), Some(end));
+            let count = in_field("n", Operation::CounterAdd { by: 1 });
+            let code = until(merge_patch(r#"{"code":"b"}"#).unwrap(), Some(code_end));
+            for change in [coupon, count, code] {
+                miss(&mut stage, keyspace, 6, &change);
+            }
+
+            (0..).zip(reads).all(|(key, read)| {
+                let new_end = (key < 3).then_some(later);
+                let put = until(whole_write(cart).unwrap(), new_end);
+                let context = Some(read.contexts[0].with_totals(&SeenTotals::of(&read.object)));
+                let operate = Operate { context, ..request(keyspace, key, put) };
+                match key % 3 {
+                    0 => drop(stage.send(LATE, in_form(operate, false)).unwrap()),
+                    1 => drop(stage.send(LATE, in_form(operate, true)).unwrap()),
+                    _ => bind_and_send(&mut stage, conflict, &operate, &read),
+                }
+
+                let object = stage.read_through(0, keyspace, key).unwrap();
+                let shown = |wall| Document::of(&object.view(conflict, wall)).map(|it| it.json);
+                let whole = Some(r#"{"coupon":{"id":"a"},"n":1,"user":"ada"}"#.to_owned());
+                shown(code_end) == whole
+                    && shown(end) == whole
+                    && shown(later) == whole.filter(|_| new_end.is_none())
+            })
+        });
+    }
+}
+
+fn until(mut operation: Operation, end: Option<WallTime>) -> Operation {
+    operation.expire_by_default(end);
+    operation
+}
+
+fn observe(stage: &mut Stage, keyspace: KeyspaceId, key: u32) -> Observed {
+    let get = Get { place: Stage::place(keyspace, key), r: None, min_ctx: None, level: None };
+    let Ok(ClientResponse::Got(got)) = stage.send(0, DataRequest::Get(get)) else { panic!() };
+    Observed { object: Object::decode(&got.object).unwrap(), contexts: vec![got.context] }
+}
+
+/// Sends an operation to the late node as a client that binds it to its own `read`.
+fn bind_and_send(stage: &mut Stage, conflict: Conflict, operate: &Operate, read: &Observed) {
+    let intent = Intent {
+        place: &operate.place,
+        spec: &KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..USUAL },
+        operation: &operate.operation,
+        observed: read,
+        w: None,
+        quorum: None,
+        level: None,
+    };
+    stage.write_in_session(LATE, &intent).unwrap();
 }

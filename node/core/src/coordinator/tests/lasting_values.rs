@@ -28,6 +28,7 @@ fn is_refused(content_type: &str, expires_at: Option<WallTime>) -> Vec<bool> {
             must_win: false,
             has_read: false,
             level: None,
+            document_end: None,
         };
         let operate = client::Operate {
             place: place(),

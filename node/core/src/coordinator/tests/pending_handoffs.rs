@@ -186,6 +186,7 @@ fn if_no_primary_can_be_reached_fallbacks_take_writes_but_no_unbound_removal() {
         must_win: false,
         has_read: false,
         level: None,
+        document_end: None,
     });
 
     scene.start(write(None));

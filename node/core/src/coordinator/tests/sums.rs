@@ -44,6 +44,7 @@ fn trace(operation: &Operation, horizon: Day) -> String {
         must_win: false,
         has_read: false,
         level: None,
+        document_end: None,
     };
     scene.start(DataRequest::Write(write));
     scene.trace

@@ -32,6 +32,7 @@ use shoal_protocol::time::{Hlc, WallTime};
 
 use super::Write;
 use super::payload::{Payload, WriteVersion};
+use super::prolonging::DocumentPut;
 use super::target::{check_write, inherit_lifetime};
 use crate::quorum::{ClusterView, OpContext, Scope, Step, validate};
 use crate::rules::Rule;
@@ -110,6 +111,8 @@ impl Write {
         let is_put = conflict.is_lww() && operate.operation.is_blind_put();
         // The context of a put into a field still says which document it is for.
         let observed = observed.filter(|_| !is_put || operate.operation.needs_document(conflict));
+        let document_put =
+            DocumentPut::of_operation(&operate.operation, observed.as_ref(), offline.as_deref());
         let payload = Payload::Unbound {
             operation: Box::new(operate.operation),
             is_blind: observed.is_none(),
@@ -125,7 +128,7 @@ impl Write {
             quorum: operate.quorum,
             scope: Scope::of(info, operate.level),
         };
-        Self::new(cluster, info, operate.place, wanted, payload)
+        Ok(Self { document_put, ..Self::new(cluster, info, operate.place, wanted, payload)? })
     }
 }
 
@@ -151,7 +154,7 @@ impl Write {
             }
             Payload::Bound { must_win, .. } => cluster.clocks_differ && must_win.is_some(),
         };
-        is_needed.then(|| Get {
+        (is_needed || self.document_put.is_some()).then(|| Get {
             place: self.place.clone(),
             r: None,
             min_ctx: None,

@@ -16,6 +16,7 @@ use shoal_protocol::sorted::SortedSet;
 use super::acks::WriteAcks;
 use super::outcome::OutcomeFacts;
 use super::payload::{Payload, WriteContent, WriteVersion};
+use super::prolonging::DocumentPut;
 use super::relays::Relays;
 use super::sloppy_quorum::Fallbacks;
 use super::validators::Validators;
@@ -57,6 +58,9 @@ impl Write {
             op.content.cause = ApplyCause::Restore;
         }
         op.content.version = Some(WriteVersion::of(&delta));
+        if let Some(seen_end) = write.document_end {
+            op.document_put = DocumentPut::of_delta(&delta, seen_end);
+        }
         Ok(op)
     }
 
@@ -166,6 +170,7 @@ impl Write {
             fallbacks,
             relays,
             trial: None,
+            document_put: None,
             page_responds_at: None,
             read_after: None,
             is_relaxed,

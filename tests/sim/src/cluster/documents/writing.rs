@@ -60,7 +60,11 @@ impl Application<'_> {
             level: None,
         };
         let Some(session) = self.sessions.iter_mut().rev().nth(world.dice.index(2)) else { return };
-        let Ok(bound) = session.bind(now, &intent) else { return world.count("writes not bound") };
+        let Ok(mut bound) = session.bind(now, &intent) else {
+            return world.count("writes not bound");
+        };
+        // In the ledger, a value keeps the expiry of its write, so no put may prolong unseen ones.
+        bound.document_end = None;
 
         let delta = Object::decode(&bound.delta).expect("a session binds canonical deltas");
         let is_seen = |bound: &Binding| observed.object.context().covers_all(&bound.context);

@@ -244,6 +244,7 @@ impl Dataset {
             must_win: false,
             has_read: false,
             level: None,
+            document_end: None,
         }))
     }
 

@@ -82,6 +82,7 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
                 must_win: false,
                 has_read: false,
                 level: None,
+                document_end: None,
             })
         }
         DataRequest::Write(_) => {

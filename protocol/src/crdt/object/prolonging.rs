@@ -1,0 +1,88 @@
+//! Prolonging: the fields that end with their document follow a put that has not seen them.
+//!
+//! A cart ends at noon, and Ada reads it. Ben adds a coupon, which gets the same expiry. Ada puts
+//! the cart back for another day. Her put keeps the coupon, which must not vanish at noon.
+//!
+//! Shape: a value ends with its document if both have the same expiry. It gets the new one under
+//! its own dot, and of two forms of one value a merge keeps that which lives longer (`dot_map.rs`).
+//! Source: docs/design/data-model.md#values.
+//! Invariant: prolonging is no write. Whatever replaces or removes the value does so in both forms.
+
+use crate::causality::{Context, Dot};
+use crate::object::body::Body;
+use crate::object::join::DotStore;
+use crate::object::register::Entry;
+use crate::object::{Conflict, DocumentLifetime, MARKER_FIELD, Object, Operation};
+use crate::time::{Hlc, WallTime};
+
+impl DocumentLifetime {
+    /// Returns whether the document is still live at `time`.
+    #[must_use]
+    pub fn outlasts(self, time: WallTime) -> bool {
+        self.expires_at.is_none_or(|end| end > time)
+    }
+}
+
+impl Operation {
+    /// Returns the lifetime that a whole write gives to its document.
+    #[must_use]
+    pub fn document_lifetime(&self) -> Option<DocumentLifetime> {
+        let Self::Patch(patch) = self else { return None };
+        let (_, marker) = patch.parts.iter().find(|(path, _)| path == &[MARKER_FIELD])?;
+        Some(DocumentLifetime { expires_at: marker.value()?.expires_at })
+    }
+}
+
+impl Object {
+    /// Returns this object with the `lifetime` of a put in the fields that end with the present
+    /// document, and that the put has not `seen`; `None` if that prolongs no field.
+    #[must_use]
+    pub fn with_fields_prolonged(
+        &self,
+        lifetime: DocumentLifetime,
+        seen: &Context,
+        conflict: Conflict,
+        wall: WallTime,
+    ) -> Option<Self> {
+        let end = self.document_lifetime(conflict, wall)?.expires_at?;
+        let markers = self.marker_dots();
+        let is_left_behind = |dot: &Dot| {
+            let entry = self.body.holder(*dot).register.get(*dot);
+            entry.is_some_and(|entry| entry.value.expires_at == Some(end))
+                && !seen.covers(*dot)
+                && !markers.covers(*dot)
+        };
+        let dots: Vec<Dot> = self.body.map.dots().filter(is_left_behind).collect();
+        if dots.is_empty() || !lifetime.outlasts(end) {
+            return None;
+        }
+
+        let mut prolonged = self.clone();
+        let mut needless_marks = Vec::new();
+        for dot in dots {
+            let entry = entry_mut(&mut prolonged.body, dot)?;
+            // Edits without an end have no expiry mark.
+            if entry.is_expiry_mark() && lifetime.expires_at.is_none() {
+                needless_marks.push(dot);
+            } else {
+                entry.value.expires_at = lifetime.expires_at;
+            }
+        }
+        prolonged.merge_into(&Self::of_context(needless_marks.into_iter().collect()));
+        Some(prolonged)
+    }
+
+    /// Returns the timestamp of the latest whole write that this object has.
+    #[must_use]
+    pub fn marker_date(&self) -> Hlc {
+        self.marker().map(Body::hlc_max).unwrap_or_default()
+    }
+}
+
+/// Returns the register entry of `dot`, at this place or below.
+fn entry_mut(body: &mut Body, dot: Dot) -> Option<&mut Entry> {
+    if body.register.contains(dot) {
+        return body.register.value_mut(dot);
+    }
+    entry_mut(body.map.holder_mut(dot)?, dot)
+}
