@@ -225,8 +225,10 @@ pub enum Rule {
     CursorHasKey,
     /// A count or an aggregate goes in the order of keys, whichever index serves it.
     CountsGoByKey,
-    /// An index serves a count only if one response covers all entries that a row can have.
-    CountsListEntriesAtOnce,
+    /// One lookup reads all indexes of a plan, so that a row cannot slip between them.
+    UnionsAreOneList,
+    /// An index that lacks the order of the result is listed in the order of keys.
+    UnorderedIndexesGoByKey,
     /// A write under an index of merged values ends with a read that repairs its replicas.
     WritesEndWithRepair,
     /// An index lists merged values only after anti-entropy has repaired the earlier writes.
@@ -398,7 +400,7 @@ impl Rule {
     ];
 
     /// The rules of queries.
-    pub const QUERIES: [Self; 17] = [
+    pub const QUERIES: [Self; 18] = [
         Self::QuorumNamesKeys,
         Self::CaughtUpNamesKeys,
         Self::NamedKeysAreRead,
@@ -408,7 +410,8 @@ impl Rule {
         Self::PageWaitsForAllLists,
         Self::CursorHasKey,
         Self::CountsGoByKey,
-        Self::CountsListEntriesAtOnce,
+        Self::UnionsAreOneList,
+        Self::UnorderedIndexesGoByKey,
         Self::EachPartitionHasQuorum,
         Self::QuorumOfNodesListsEachPartition,
         Self::RangesAreCompared,

@@ -14,8 +14,9 @@
 //! were replayed from the WAL.
 //!
 //! Source: docs/design/storage.md#indexes.
-//! Invariants: a page names every row that had a term in its range throughout the lookup, and may
-//! name others. It leaves only when the deltas that have shaped it are synced.
+//! Invariants: a page names every row that had a term in one of its ranges throughout the
+//! lookup, also if a write has moved it to another of them. It may name others. It leaves only when
+//! the deltas that have shaped it are synced.
 
 pub(crate) mod entry;
 pub(crate) mod first;
@@ -30,7 +31,8 @@ use std::time::Duration;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{IndexId, KeyspaceId, Lsn, Partition};
 use shoal_protocol::index::{
-    IndexEntry, IndexPage, IndexProgress, IndexSpec, LOOKUP_COUNT_MAX, PeerLookup, WILD_COUNT_MAX,
+    IndexEntry, IndexPage, IndexProgress, IndexSpec, LOOKUP_COUNT_MAX, LookupRange, PeerLookup,
+    WILD_COUNT_MAX,
 };
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
@@ -53,55 +55,97 @@ pub type IndexSpecs = BTreeMap<IndexId, IndexSpec>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LookupId(pub u64);
 
-/// A request for a page of an index.
+/// A request for a page of one or more indexes.
 #[derive(Clone, Debug)]
 pub struct LookupRequest {
     pub(crate) id: LookupId,
     pub(crate) partitions: Vec<Partition>,
+    /// The partition that is being searched.
+    partition: Partition,
+    pub(crate) searches: Vec<IndexSearch>,
+    pub(crate) found: Found,
+    /// Whether some rows are wild only until they are read, or until their index is merged.
+    is_unsettled: bool,
+    /// The last delta that has changed the postings of the partitions.
+    pub(crate) lsn: Lsn,
+}
+
+/// What a lookup asks of one index.
+#[derive(Clone, Debug)]
+pub(crate) struct IndexSearch {
     /// The section that is being searched.
     pub(crate) section: Section,
-    /// Whether the index spans collections, so that its entries are ordered by term first.
-    pub(crate) across: bool,
-    /// Whether some rows are wild only until they are read, or until the index is merged.
-    is_unsettled: bool,
+    /// The requested ranges in that section.
+    pub(crate) ranges: Vec<EntryRange>,
+    pub(crate) wild_ranges: Vec<EntryRange>,
     /// See `Section::wild_range`.
     lists_sums: bool,
     skip_scan: Option<SkipScan>,
-    /// The requested ranges in that section, and that of the wild rows. Both come with the entries
-    /// found so far.
-    pub(crate) searches: [(Vec<EntryRange>, FirstEntries); 2],
-    /// The last delta that has changed the postings of the partitions.
-    pub(crate) lsn: Lsn,
+}
+
+/// The entries that a lookup has found so far, in all its indexes.
+#[derive(Clone, Debug)]
+pub(crate) struct Found {
+    pub(crate) requested: FirstEntries,
+    pub(crate) wild: FirstEntries,
 }
 
 impl LookupRequest {
     /// Prepares the search of a partition.
     pub(crate) fn move_to(&mut self, partition: Partition) {
+        self.partition = partition;
+        for search in &mut self.searches {
+            search.move_to(partition);
+        }
+    }
+}
+
+impl IndexSearch {
+    fn move_to(&mut self, partition: Partition) {
         self.section.partition = partition;
-        for range in self.searches.iter_mut().flat_map(|(ranges, _)| ranges) {
+        for range in self.ranges.iter_mut().chain(&mut self.wild_ranges) {
             range.move_to(partition);
         }
     }
 
-    /// Searches all partitions of a set of entries.
-    fn search_memory(&mut self, entries: &EntrySet) {
-        for partition in self.partitions.clone() {
+    /// Searches a set of entries in all partitions of a lookup.
+    fn search_memory(&mut self, lookup: &PeerLookup, entries: &EntrySet, found: &mut Found) {
+        for partition in lookup.each_partition() {
             self.move_to(partition);
-            self.find_collections_in(entries);
-            for (ranges, page) in &mut self.searches {
-                for range in ranges.iter() {
-                    search_set(entries, range, page);
-                }
+            self.find_collections_in(entries, &mut found.wild);
+            for range in &self.ranges {
+                search_set(entries, range, &mut found.requested);
+            }
+            for range in &self.wild_ranges {
+                search_set(entries, range, &mut found.wild);
             }
         }
     }
+}
+
+impl Found {
+    fn new(lookup: &PeerLookup) -> Self {
+        let count_max = lookup.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize;
+        let requested = match &lookup.by_key {
+            Some(by_key) => FirstEntries::by_key(count_max, lookup.reverse, by_key),
+            None => FirstEntries::new(count_max, lookup.reverse),
+        };
+        Self { requested, wild: FirstEntries::new(WILD_COUNT_MAX, false) }
+    }
 
     fn page(&self) -> IndexPage {
-        let [(_, requested), (_, wild)] = &self.searches;
-        let names = wild.iter().filter_map(|(_, whole)| entry::decode(whole, self.across));
-        let wild =
-            wild.has_all().then(|| names.map(|entry| (entry.collection, entry.key)).collect());
-        IndexPage { entries: requested.decode(self.across), finished: requested.has_all(), wild }
+        let Self { requested, wild } = self;
+        let searched_count = requested.searched_count();
+        if requested.is_over_limit() {
+            return IndexPage { entries: Vec::new(), finished: true, wild: None, searched_count };
+        }
+        let names = wild.decode().into_iter().map(|entry| (entry.collection, entry.key));
+        IndexPage {
+            entries: requested.decode(),
+            finished: requested.has_all(),
+            wild: wild.has_all().then(|| names.collect()),
+            searched_count,
+        }
     }
 }
 
@@ -109,7 +153,7 @@ impl LookupRequest {
 #[derive(Clone, Debug)]
 pub struct LookedUp {
     pub(crate) request: LookupRequest,
-    /// An error concerns the last section that was searched.
+    /// An error concerns the last partition that was searched.
     pub(crate) result: Result<(), LookupError>,
 }
 
@@ -210,21 +254,57 @@ impl Store {
         stats
     }
 
-    /// Reads a page of an index. `StoreEvent::LookedUp` follows with the returned id.
+    /// Reads a page of indexes. `StoreEvent::LookedUp` follows with the returned id.
     ///
     /// # Errors
-    /// `NotIndexed`: the index is unknown, not built, or does not cover the collection. `Storage`:
+    /// `NotIndexed`: an index is unknown, not built, or does not cover the collection. `Storage`:
     /// the engine has failed.
     pub fn look_up(
         &mut self,
         lookup: &PeerLookup,
         out: &mut Vec<StoreEffect>,
     ) -> Result<LookupId, Refusal> {
-        let PeerLookup { keyspace, index, .. } = *lookup;
         let partition = lookup.each_partition().next().ok_or(Refusal::Malformed)?;
+        if lookup.indexes.is_empty() {
+            return Err(Refusal::Malformed);
+        }
         if !self.progress.serving {
             return Err(Refusal::Storage);
         }
+
+        // The postings of all indexes are read first, and then one snapshot of the file. A flush
+        // moves entries only from the postings to the file, and so cannot hide one.
+        let postings = &self.memtables.postings;
+        let mut found = Found::new(lookup);
+        let mut searches = Vec::new();
+        let mut is_unsettled = false;
+        for requested in &lookup.indexes {
+            let section = Section { partition, keyspace: lookup.keyspace, index: requested.index };
+            let mut search = self.begin_search(lookup, section, &requested.ranges, &mut found)?;
+            search.search_memory(lookup, postings.entries(), &mut found);
+            searches.push(search);
+            is_unsettled |= self.lookups.whole.is_unsettled(lookup.keyspace, requested.index);
+        }
+
+        let partitions: Vec<Partition> = lookup.each_partition().collect();
+        let lsn = partitions.iter().map(|each| postings.last(*each)).max().unwrap_or_default();
+        self.lookups.count += 1;
+        let id = LookupId(self.lookups.count);
+        let request =
+            LookupRequest { id, partitions, partition, searches, found, is_unsettled, lsn };
+        out.push(StoreEffect::Reads(ReadEffect::Lookup(Box::new(request))));
+        Ok(id)
+    }
+
+    /// Checks one index of a lookup, and prepares its search.
+    fn begin_search(
+        &self,
+        lookup: &PeerLookup,
+        section: Section,
+        ranges: &[LookupRange],
+        found: &mut Found,
+    ) -> Result<IndexSearch, Refusal> {
+        let Section { keyspace, index, .. } = section;
 
         // Refuse unless the index is complete. Half an index would silently miss rows.
         let spec = self
@@ -243,61 +323,25 @@ impl Store {
             return Err(Refusal::NotIndexed);
         }
 
-        let is_unsettled = self.lookups.whole.is_unsettled(keyspace, index);
-
-        // Two searches: one for the requested terms, and one for the wild rows.
-        let section = Section { partition, keyspace, index };
-        let across = spec.across;
-        let own = (!across).then_some(&lookup.collection[..]);
-        let ranges = lookup.ranges.iter().map(|range| section.range(own, range)).collect();
-        let early_sums = self.lookups.whole.early_sums(keyspace, index);
-        let lists_sums = is_merged || early_sums.is_some();
-        let searches = [
-            (
-                ranges,
-                FirstEntries::new(
-                    lookup.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize,
-                    lookup.reverse,
-                ),
-            ),
-            (vec![section.wild_range(own, false)], FirstEntries::new(WILD_COUNT_MAX, false)),
-        ];
-        let skip_scan = (lookup.below && !across)
-            .then(|| SkipScan { root: lookup.collection.clone(), ranges: lookup.ranges.clone() });
-        self.lookups.count += 1;
-        let id = LookupId(self.lookups.count);
-        let partitions = lookup.each_partition().collect();
-        let lsn = Lsn::default();
-        let mut request = LookupRequest {
-            id,
-            partitions,
+        let own = (!spec.across).then_some(&lookup.collection[..]);
+        let skip_scan = (lookup.below && !spec.across)
+            .then(|| SkipScan { root: lookup.collection.clone(), ranges: ranges.to_vec() });
+        let mut search = IndexSearch {
             section,
-            across,
-            is_unsettled,
+            ranges: ranges.iter().map(|range| section.range(own, range)).collect(),
+            wild_ranges: vec![section.wild_range(own, false)],
             lists_sums: false,
             skip_scan,
-            searches,
-            lsn,
         };
 
         // Rows with early additions are wild, also if the index lists later ones.
+        let early_sums = self.lookups.whole.early_sums(keyspace, index);
         if let Some(marks) = early_sums {
-            request.search_memory(marks);
+            search.search_memory(lookup, marks, found);
         }
-        request.lists_sums = lists_sums;
-        request.searches[1].0 = vec![section.wild_range(own, lists_sums)];
-
-        // The postings are read first. A flush moves entries only from them to the file, and so
-        // cannot hide one.
-        let postings = &self.memtables.postings;
-        request.search_memory(postings.entries());
-        request.lsn = lookup
-            .each_partition()
-            .map(|partition| postings.last(partition))
-            .max()
-            .unwrap_or_default();
-        out.push(StoreEffect::Reads(ReadEffect::Lookup(Box::new(request))));
-        Ok(id)
+        search.lists_sums = is_merged || early_sums.is_some();
+        search.wild_ranges = vec![search.section.wild_range(own, search.lists_sums)];
+        Ok(search)
     }
 
     pub(crate) fn looked_up(
@@ -310,10 +354,10 @@ impl Store {
         if result.is_ok() && self.is_mostly_stale(&request) {
             self.sweeper.want_flush();
         }
-        let page = result.map(|()| request.page()).map_err(|error| match error {
+        let page = result.map(|()| request.found.page()).map_err(|error| match error {
             LookupError::Unbuilt | LookupError::Quarantined => Refusal::NotIndexed,
             LookupError::CorruptKey(key) => {
-                self.rebuild_index(request.section.partition, key, out);
+                self.rebuild_index(request.partition, key, out);
                 Refusal::NotIndexed
             }
         });
@@ -321,7 +365,7 @@ impl Store {
         // There are too many wild rows, but some are wild only for now. Treat the index as not
         // ready.
         let page = page.and_then(|page| {
-            if page.wild.is_none() && request.is_unsettled {
+            if !request.found.wild.has_all() && request.is_unsettled {
                 Err(Refusal::NotIndexed)
             } else {
                 Ok(page)
@@ -334,16 +378,16 @@ impl Store {
     /// Returns whether a flush would probably remove most entries of a page, as at the head of a
     /// queue.
     fn is_mostly_stale(&self, request: &LookupRequest) -> bool {
-        let row_of = |whole: &[u8]| {
+        let row_of = |(order, whole): (&Vec<u8>, &Vec<u8>)| {
             let section = Section::of(whole)?;
-            let IndexEntry { collection, key, .. } = entry::decode(whole, request.across)?;
+            let IndexEntry { collection, key, .. } = entry::decode(order)?;
             Some(RowKey::new(
                 section.partition,
                 &Place { keyspace: section.keyspace, collection, key },
             ))
         };
-        let first = request.searches[0].1.iter().take(2 * STALE_COUNT).map(|(_, whole)| &whole[..]);
-        let stored = first.filter(|whole| !self.memtables.postings.has(whole));
+        let first = request.found.requested.iter().take(2 * STALE_COUNT);
+        let stored = first.filter(|(_, whole)| !self.memtables.postings.has(whole));
         stored.filter_map(row_of).filter(|row| self.memtables.is_active(row)).count() >= STALE_COUNT
     }
 

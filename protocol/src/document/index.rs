@@ -170,7 +170,8 @@ pub struct IndexProgress {
     pub bytes: u64,
 }
 
-/// A request for a page of an index: the union of some ranges in some partitions, in one order.
+/// A request for a page of entries: the union of some ranges of some indexes in some partitions, in
+/// one order. All ranges are read together, so a row that moves between them is not lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerLookup {
     /// The class of the partitions.
@@ -179,12 +180,10 @@ pub struct PeerLookup {
     pub partitions: Vec<u16>,
     /// The keyspace.
     pub keyspace: KeyspaceId,
-    /// The index.
-    pub index: IndexId,
+    /// At least one. An index can occur several times.
+    pub indexes: Vec<IndexRanges>,
     /// The collection. An index with `across` ignores it.
     pub collection: Bytes,
-    /// They can overlap.
-    pub ranges: Vec<LookupRange>,
     /// Descending order.
     pub reverse: bool,
     /// Most entries, 1..=`LOOKUP_COUNT_MAX`. A page also ends after `LOOKUP_BYTES_MAX`.
@@ -192,6 +191,35 @@ pub struct PeerLookup {
     /// Whether the page also has the collections below `collection`.
     #[serde(default)]
     pub below: bool,
+    /// Sorts the page by collection and key, instead of by term.
+    pub by_key: Option<ByKey>,
+}
+
+/// The parts of one index that a lookup reads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexRanges {
+    /// The index.
+    pub index: IndexId,
+    /// They can overlap.
+    pub ranges: Vec<LookupRange>,
+}
+
+/// Asks for the rows of a lookup in the order of their keys, in which no write moves a row. The
+/// page has one entry for each row, with an empty term. Each page searches the whole ranges.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ByKey {
+    /// The collection and the key after which the page begins, in the requested direction.
+    pub after: Option<(Bytes, Bytes)>,
+    /// The replica gives up if the ranges have more rows, including those up to `after`.
+    pub rows_max: u32,
+}
+
+impl ByKey {
+    /// Returns the number of entries beyond which the replica gives up, however few their rows are.
+    #[must_use]
+    pub const fn searched_max(&self) -> u32 {
+        self.rows_max.saturating_mul(SEARCHED_PER_ROW_MAX)
+    }
 }
 
 /// Consecutive entries of an index.
@@ -212,11 +240,16 @@ impl PeerLookup {
         self.partitions.iter().map(move |&index| Partition { class: self.class, index })
     }
 
+    /// Returns the ranges of all indexes.
+    pub fn ranges(&self) -> impl Iterator<Item = &LookupRange> {
+        self.indexes.iter().flat_map(|index| &index.ranges)
+    }
+
     /// Returns the memory of the ranges.
     #[must_use]
     pub fn query_bytes(&self) -> usize {
-        let bounds = self.ranges.iter().flat_map(|range| range.to.iter().chain([&range.from]));
-        let rest = self.ranges.iter().map(|range| size_of::<LookupRange>() + range.prefix.len());
+        let bounds = self.ranges().flat_map(|range| range.to.iter().chain([&range.from]));
+        let rest = self.ranges().map(|range| size_of::<LookupRange>() + range.prefix.len());
         bounds.map(IndexEntry::bytes_count).chain(rest).sum()
     }
 
@@ -262,9 +295,11 @@ pub struct IndexPage {
     /// Whether the range ends with these entries.
     pub finished: bool,
     /// Collection and key of all wild rows, which can match any range. `None` if they exceed
-    /// `WILD_COUNT_MAX` or `LOOKUP_BYTES_MAX`, or a subtree exceeds `SUBTREE_COLLECTIONS_MAX`. The
-    /// page is then of no use.
+    /// `WILD_COUNT_MAX` or `LOOKUP_BYTES_MAX`, if a subtree exceeds `SUBTREE_COLLECTIONS_MAX`, or
+    /// if the ranges exceed a limit of `ByKey`. The page is then of no use.
     pub wild: Option<Vec<(Bytes, Bytes)>>,
+    /// The entries that were searched for a page `by_key`; 0 for any other page.
+    pub searched_count: u32,
 }
 
 impl IndexPage {
@@ -294,3 +329,7 @@ pub const SUBTREE_COLLECTIONS_MAX: usize = 80;
 pub const LOOKUP_COUNT_MAX: u32 = 2_000;
 /// Bytes after which the entries of a page end. Its wild rows can have as many.
 pub const LOOKUP_BYTES_MAX: usize = 256 << 10;
+/// Entries that a lookup by key may search for each row that it allows. A row has several if ranges
+/// overlap, if it has an array, or until a write to it is flushed. Guess. With fewer, such rows
+/// would keep queries from their index; with more, one lookup could occupy a disk reader for long.
+const SEARCHED_PER_ROW_MAX: u32 = 16;

@@ -15,7 +15,7 @@ use rand_core::{Rng, SeedableRng};
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, Partition, ReplicationClass};
-use shoal_protocol::index::{IndexEntry, IndexSpec, LookupRange, PeerLookup};
+use shoal_protocol::index::{IndexEntry, IndexRanges, IndexSpec, LookupRange, PeerLookup};
 use shoal_protocol::object::{DigestKey, Element, Mint, Object, Operation, Value, bind};
 use shoal_protocol::peer::PeerScan;
 use shoal_protocol::query::IndexTerms;
@@ -180,16 +180,17 @@ impl Rig {
         for term in IndexTerms::of(&object, &index().paths[0]).into_keys() {
             let entry =
                 IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() };
+            let ranges = vec![LookupRange { from: entry.clone(), ..LookupRange::default() }];
             let lookup = PeerLookup {
                 class: row.partition().class,
                 partitions: vec![row.partition().index],
                 keyspace,
-                index: index().id(),
+                indexes: vec![IndexRanges { index: index().id(), ranges }],
                 collection: Bytes::new(),
-                ranges: vec![LookupRange { from: entry.clone(), ..LookupRange::default() }],
                 reverse: false,
                 entries_max: 1,
                 below: false,
+                by_key: None,
             };
             self.store.look_up(&lookup, &mut self.out).unwrap();
             self.settle();

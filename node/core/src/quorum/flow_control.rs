@@ -393,7 +393,7 @@ mod tests {
     use bytes::Bytes;
     use shoal_protocol::causality::{Context, Dot};
     use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
-    use shoal_protocol::index::{IndexId, PeerLookup};
+    use shoal_protocol::index::PeerLookup;
     use shoal_protocol::object::Operation;
     use shoal_protocol::time::{Day, Hlc};
 
@@ -565,12 +565,12 @@ mod tests {
             class: ReplicationClass::new(3, 2, 2),
             partitions: vec![1],
             keyspace: KeyspaceId(1),
-            index: IndexId(1),
+            indexes: Vec::new(),
             collection: Bytes::new(),
-            ranges: Vec::new(),
             reverse: false,
             entries_max: 2,
             below: false,
+            by_key: None,
         };
         assert_eq!(
             Sender::new().send(HOG, 15 * 256, &ReplicaRequest::Lookup(Box::new(lookup))),

@@ -34,10 +34,16 @@ impl<T: Clone> Replica<T> {
         if let Some(tenant) = tenant {
             self.scheduler.scan_ended(tenant);
         }
-        self.charge(tenant, page.as_ref().map_or(0, IndexPage::bytes_count));
+        if let Ok(page) = &page {
+            let searched_bytes = page.searched_count as usize * SEARCHED_ENTRY_BYTES;
+            self.charge(tenant, page.bytes_count().max(searched_bytes));
+        }
         Some(ReplicaEffect::Respond {
             to,
             response: page.map_or_else(PeerResponse::Refused, PeerResponse::Entries),
         })
     }
 }
+
+/// Bytes that are charged for each entry that a page by key has searched: those of a short entry.
+const SEARCHED_ENTRY_BYTES: usize = 32;

@@ -7,6 +7,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use bytes::Bytes;
 use shoal_protocol::id::{IndexId, KeyspaceId, Partition};
@@ -35,17 +36,19 @@ pub(crate) struct EntryRange {
     pub(crate) to: Vec<u8>,
     /// The leading bytes that its entries have in common, and by which a page is not sorted.
     pub(crate) shared_bytes: usize,
-    /// The collection among these bytes, if a page merges it with others.
-    pub(crate) merged: Option<Bytes>,
+    /// The collection among these bytes; `None` in an index across collections.
+    collection: Option<Bytes>,
 }
 
 impl EntryRange {
-    /// Returns the bytes by which a page sorts an entry or a bound of this range.
+    /// Returns the bytes by which a page sorts an entry or a bound of this range: term, collection
+    /// and key. They have the same form for all indexes, so that a page can merge any ranges.
     pub(crate) fn sort_key<'a>(&self, entry: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         let rest = entry.get(self.shared_bytes..)?;
-        let Some(collection) = &self.merged else { return Some(Cow::Borrowed(rest)) };
+        let Some(collection) = &self.collection else { return Some(Cow::Borrowed(rest)) };
         let (_, key) = split_escaped(rest)?;
-        let mut bytes = rest[..rest.len() - key.len()].to_vec();
+        let mut bytes = Vec::with_capacity(rest.len() + collection.len() + 2);
+        bytes.extend_from_slice(&rest[..rest.len() - key.len()]);
         push_escaped(&mut bytes, collection);
         bytes.extend_from_slice(key);
         Some(Cow::Owned(bytes))
@@ -96,12 +99,7 @@ impl Section {
     pub(crate) fn wild_range(self, own: Option<&[u8]>, lists_sums: bool) -> EntryRange {
         let first = TermKey::WILD;
         let last = if lists_sums { TermKey::WILD } else { TermKey::SUMMED };
-        EntryRange {
-            from: self.before(own, &first.0),
-            to: self.after(own, &last.0),
-            shared_bytes: SECTION_BYTES,
-            merged: None,
-        }
+        self.between(own, &[], self.before(own, &first.0)..self.after(own, &last.0))
     }
 
     /// Returns a range that a lookup requests.
@@ -124,10 +122,15 @@ impl Section {
             .as_ref()
             .map_or_else(|| self.before(own, &whole(&[u8::MAX])), bound)
             .max(from.clone());
+        self.between(own, &range.prefix, from..to)
+    }
+
+    /// Returns the range between two entries whose terms begin with `prefix`.
+    fn between(self, own: Option<&[u8]>, prefix: &[u8], bounds: Range<Vec<u8>>) -> EntryRange {
         // Two bytes end the term, and two more the empty collection behind it.
-        let shared_bytes =
-            self.before(own, &range.prefix).len() - if own.is_some() { 2 } else { 4 };
-        EntryRange { from, to, shared_bytes, merged: None }
+        let shared_bytes = self.before(own, prefix).len() - if own.is_some() { 2 } else { 4 };
+        let collection = own.map(Bytes::copy_from_slice);
+        EntryRange { from: bounds.start, to: bounds.end, shared_bytes, collection }
     }
 
     fn before(self, own: Option<&[u8]>, term: &[u8]) -> Vec<u8> {
@@ -170,12 +173,20 @@ pub(crate) fn is_summed(entry: &[u8]) -> bool {
     first[..] == mark[..] || split_escaped(rest).is_some_and(|(second, _)| second[..] == mark[..])
 }
 
-pub(crate) fn decode(entry: &[u8], across: bool) -> Option<IndexEntry> {
-    let (first, rest) = split_escaped(entry.get(SECTION_BYTES..)?)?;
-    let (second, key) = split_escaped(rest)?;
-    let [term, collection] =
-        if across { [first, second] } else { [second, first] }.map(|part| part.into_owned().into());
-    Some(IndexEntry { term, collection, key: Bytes::copy_from_slice(key) })
+/// Returns the collection of an entry, in an index that is not across collections.
+pub(crate) fn collection_of(entry: &[u8]) -> Option<Cow<'_, [u8]>> {
+    Some(split_escaped(entry.get(SECTION_BYTES..)?)?.0)
+}
+
+/// Decodes an `EntryRange::sort_key`.
+pub(crate) fn decode(sort_key: &[u8]) -> Option<IndexEntry> {
+    let (term, rest) = split_escaped(sort_key)?;
+    let (collection, key) = split_escaped(rest)?;
+    Some(IndexEntry {
+        term: term.into_owned().into(),
+        collection: collection.into_owned().into(),
+        key: Bytes::copy_from_slice(key),
+    })
 }
 
 /// Returns the work of writing or finding entries, in bytes of weight.

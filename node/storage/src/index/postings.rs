@@ -273,6 +273,9 @@ impl Memtables {
 
 /// Offers the entries of a range to a page.
 pub(super) fn search_set(entries: &EntrySet, range: &EntryRange, page: &mut FirstEntries) {
+    if page.is_over_limit() {
+        return;
+    }
     let mut entries =
         entries.range::<[u8], _>((Included(&range.from[..]), Excluded(&range.to[..])));
     while let Some(entry) = if page.reverse { entries.next_back() } else { entries.next() } {

@@ -11,9 +11,9 @@ use std::ops::Bound::{Included, Unbounded};
 use bytes::Bytes;
 use shoal_protocol::index::{LookupRange, SUBTREE_COLLECTIONS_MAX};
 
-use super::LookupRequest;
-use super::entry::{self, EntryRange};
+use super::first::FirstEntries;
 use super::postings::EntrySet;
+use super::{IndexSearch, entry};
 use crate::key::{subtree_prefixes, subtree_scope};
 
 /// What a lookup asks of each collection of a subtree.
@@ -23,38 +23,33 @@ pub(super) struct SkipScan {
     pub(super) ranges: Vec<LookupRange>,
 }
 
-impl LookupRequest {
+impl IndexSearch {
     /// In a subtree, makes the ranges for the collections that a source has in the present section.
-    /// `seek` returns its first entry from a key on.
+    /// `seek` returns its first entry from a key on. `wild` gives up if they are too many.
     pub(crate) fn find_collections<E>(
         &mut self,
+        wild: &mut FirstEntries,
         mut seek: impl FnMut(&[u8]) -> Result<Option<Vec<u8>>, E>,
     ) -> Result<(), E> {
         let Some(SkipScan { root, ranges: requested }) = &self.skip_scan else { return Ok(()) };
         let section = self.section;
-        let [(ranges, _), (wild_ranges, wild)] = &mut self.searches;
-        ranges.clear();
-        wild_ranges.clear();
+        self.ranges.clear();
+        self.wild_ranges.clear();
 
         let prefixes = subtree_prefixes(&subtree_scope(&section.prefix(), root));
         let mut next = Some(prefixes[0].clone());
         while let Some(from) = next.take().filter(|_| wild.has_all()) {
             let Some(first) = seek(&from)? else { break };
             let is_inside = prefixes.iter().any(|prefix| first.starts_with(prefix));
-            let Some(found) = entry::decode(&first, false).filter(|_| is_inside) else {
+            let Some(collection) = entry::collection_of(&first).filter(|_| is_inside) else {
                 next = prefixes.iter().find(|prefix| **prefix > first).cloned();
                 continue;
             };
 
-            let own = &found.collection[..];
-            for range in requested {
-                ranges.push(EntryRange {
-                    merged: Some(found.collection.clone()),
-                    ..section.range(Some(own), range)
-                });
-            }
-            wild_ranges.push(section.wild_range(Some(own), self.lists_sums));
-            if wild_ranges.len() > SUBTREE_COLLECTIONS_MAX {
+            let own = &collection[..];
+            self.ranges.extend(requested.iter().map(|range| section.range(Some(own), range)));
+            self.wild_ranges.push(section.wild_range(Some(own), self.lists_sums));
+            if self.wild_ranges.len() > SUBTREE_COLLECTIONS_MAX {
                 wild.give_up();
             }
 
@@ -65,8 +60,8 @@ impl LookupRequest {
     }
 
     /// Does the same for entries in memory.
-    pub(super) fn find_collections_in(&mut self, entries: &EntrySet) {
-        let Ok(()) = self.find_collections::<Infallible>(|from| {
+    pub(super) fn find_collections_in(&mut self, entries: &EntrySet, wild: &mut FirstEntries) {
+        let Ok(()) = self.find_collections::<Infallible>(wild, |from| {
             Ok(entries
                 .range::<[u8], _>((Included(from), Unbounded))
                 .next()

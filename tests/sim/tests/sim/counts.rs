@@ -128,12 +128,12 @@ scripts! {
 }
 
 #[test]
-fn a_count_uses_one_index_for_several_values_but_no_union_of_two_indexes() {
+fn a_count_uses_indexes_for_several_values_and_for_the_branches_of_or() {
     let mut shop = Shop::new(MERGING, ScanScope::Collection("products".into()));
     for (conditions, index) in [
         (r#"{"stock": {"in": [10, 12, 14]}}"#, Some("stock")),
         (r#"{"or": [{"stock": 10}, {"stock": {"gt": 13}}]}"#, Some("stock")),
-        (r#"{"or": [{"reserve": 1}, {"stock": {"gt": 12}}]}"#, None),
+        (r#"{"or": [{"reserve": 1}, {"stock": {"gt": 12}}]}"#, Some("reserve,stock")),
     ] {
         let pages = shop.count(&format!(r#"{{"where": {conditions}, "sum": "price"}}"#), |_| ());
         assert_eq!((totals(&pages), pages[0].index.as_deref()), ([3, 3], index), "{conditions}");

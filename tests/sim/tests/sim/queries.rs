@@ -3,6 +3,7 @@
 //!
 //! Random histories: `cargo run -p shoal-sim --bin sim -- 0 --count 100 --documents`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_core::rules::Rule;
@@ -13,7 +14,7 @@ use shoal_protocol::client::{
     KeyspaceSpec, Operate, OperateOnCopy, QuorumMode, Scan, ScanScope,
 };
 use shoal_protocol::id::{Actor, KeyspaceId};
-use shoal_protocol::index::IndexSpec;
+use shoal_protocol::index::{IndexSpec, LOOKUP_BYTES_MAX};
 use shoal_protocol::object::{Conflict, Element, Mint, Object, Operation, Value, bind};
 use shoal_protocol::peer::{ApplyCause, PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::query::QueryForm;
@@ -30,6 +31,8 @@ struct Replicas {
     stage: Stage,
     keyspace: KeyspaceId,
     writes_count: u64,
+    /// What `replace` has written to each key.
+    replaced: BTreeMap<String, Object>,
 }
 
 const ALL: &[usize] = &[0, 1, 2];
@@ -51,48 +54,70 @@ impl Replicas {
     }
 
     fn indexed(paths: &[&str]) -> Self {
-        Self::on(Stage::new(3), paths)
+        Self::on(Stage::new(3), &[paths])
     }
 
-    fn on(mut stage: Stage, paths: &[&str]) -> Self {
+    fn on(mut stage: Stage, indexes: &[&[&str]]) -> Self {
         let spec = KeyspaceSpec {
             layout: KeyspaceLayout::Collection,
             kind: KeyspaceKind::merging(Conflict::Lww),
             ..USUAL
         };
         let keyspace = stage.create_as("app", spec);
-        stage.create_index("app", index(paths));
-        if paths.len() > 1 {
-            stage.pause(30);
+        for paths in indexes {
+            stage.create_index("app", index(paths));
+            if paths.len() > 1 {
+                stage.pause(30);
+            }
         }
         for node in ALL.iter() {
             stage.act(Act::Hush(*node, Talk::Repair));
         }
-        Self { stage, keyspace, writes_count: 0 }
+        Self { stage, keyspace, writes_count: 0, replaced: BTreeMap::new() }
     }
 
-    /// Lets a write to `KEY.FIELD` arrive at these nodes. It has an actor of its own, and the
-    /// latest date.
-    fn write(&mut self, nodes: &[usize], at: &'static str, operation: Operation) -> &mut Self {
+    /// Names the next write. It has an actor of its own, and the latest date.
+    fn mint(&mut self) -> Mint {
         self.writes_count += 1;
+        let dot = Dot { actor: Actor(self.writes_count), n: 1 };
+        Mint { dot, prev: 0, hlc: Hlc(self.writes_count), total: None }
+    }
+
+    fn deliver(&mut self, node: usize, key: &str, delta: &Object) {
+        let key = key.to_owned().into();
+        let place = Place { keyspace: self.keyspace, collection: "room".into(), key };
+        let apply =
+            ReplicaRequest::Apply { place, delta: delta.encode(), cause: ApplyCause::Write };
+        let response = self.stage.request_as((node + 1) % 3, node, PeerRequest::Replica(apply));
+        assert!(matches!(response, PeerResponse::Applied(_)), "{response:?}");
+    }
+
+    /// Lets a write to `KEY.FIELD` arrive at these nodes.
+    fn write(&mut self, nodes: &[usize], at: &'static str, operation: Operation) -> &mut Self {
         let is_addition = matches!(operation, Operation::CounterAdd { .. });
         let (key, field) = at.split_once('.').unwrap();
-        let dot = Dot { actor: Actor(self.writes_count), n: 1 };
-        let mint = Mint { dot, prev: 0, hlc: Hlc(self.writes_count), total: None };
         let operation =
             Operation::MapUpdate { field: field.into(), operation: Box::new(operation) };
-        let delta = bind(&operation, &mint, &Object::default()).unwrap().encode();
+        let delta = bind(&operation, &self.mint(), &Object::default()).unwrap();
         for &node in nodes {
-            let place =
-                Place { keyspace: self.keyspace, collection: "room".into(), key: key.into() };
-            let apply =
-                ReplicaRequest::Apply { place, delta: delta.clone(), cause: ApplyCause::Write };
-            let response = self.stage.request_as((node + 1) % 3, node, PeerRequest::Replica(apply));
-            assert!(matches!(response, PeerResponse::Applied(_)), "{response:?}");
+            self.deliver(node, key, &delta);
             if is_addition {
                 // The first addition changes the view.
                 self.stage.pause(5);
             }
+        }
+        self
+    }
+
+    /// Lets a whole value arrive at these nodes. It removes the earlier ones, and their entries.
+    fn replace(&mut self, nodes: &[usize], key: &str, json: &str) -> &mut Self {
+        let mint = self.mint();
+        let seen = self.replaced.entry(key.to_owned()).or_default();
+        let operation = Operation::Replace { value: Value::json(json.to_owned()) };
+        let delta = bind(&operation, &mint, seen).unwrap();
+        seen.merge_into(&delta);
+        for &node in nodes {
+            self.deliver(node, key, &delta);
         }
         self
     }
@@ -176,6 +201,42 @@ fn a_row_that_becomes_wild_is_found() -> bool {
     replicas.find_during(r#"{"where": {"b": 1}, "order": "a"}"#, grow) == "y"
 }
 
+/// Node 1 lacks `y`, and holds up the query after the first response of node 0. A write then
+/// replaces `y` by `json`. Returns whether the query finds `y`.
+fn finds_a_row_that_moves(mut replicas: Replicas, query: &str, json: &str) -> bool {
+    replicas.stage.act(Act::Freeze(1, Duration::from_millis(300)));
+    replicas.find_during(query, |replicas| _ = replicas.replace(WITHOUT_1, "y", json)) == "y"
+}
+
+/// The first response ends at `x`, which does not match. By then `b` has no entry, and afterwards
+/// `a` has none for `y`. The indexes have the order of the result: that of the keys, or of `at`.
+fn a_row_that_changes_its_branch_is_found() -> bool {
+    let by_key: (&[&[&str]], &str) = (&[&["a"], &["b"]], "null");
+    let by_field: (&[&[&str]], &str) = (&[&["a", "at"], &["b", "at"]], r#""at""#);
+    let found = [by_key, by_field].map(|(indexes, order)| {
+        let mut replicas = Replicas::on(Stage::new(3), indexes);
+        replicas.replace(ALL, "x", r#"{"a": 1, "at": 1}"#);
+        replicas.replace(WITHOUT_1, "y", r#"{"a": 1, "at": 2, "c": 1}"#);
+        let query =
+            format!(r#"{{"where": {{"c": 1, "or": [{{"a": 1}}, {{"b": 1}}]}}, "order": {order}}}"#);
+        finds_a_row_that_moves(replicas, &query, r#"{"b": 1, "at": 2, "c": 1}"#)
+    });
+    assert_eq!(found[0], found[1]);
+    found[0]
+}
+
+/// Long terms fill the first response. `y` has the last entry of the range, and gets the first one.
+fn a_row_that_moves_within_a_range_is_found() -> bool {
+    let mut replicas = Replicas::new();
+    let filler = format!(r#"{{"a": "{}"}}"#, "m".repeat(1_000));
+    for key in 0..LOOKUP_BYTES_MAX / 1_000 {
+        replicas.replace(WITHOUT_1, &key.to_string(), &filler);
+    }
+    replicas.replace(WITHOUT_1, "y", r#"{"a": "z", "at": 1}"#);
+    let query = r#"{"where": {"a": {"gt": ""}}, "order": "at"}"#;
+    finds_a_row_that_moves(replicas, query, r#"{"a": "b", "at": 1}"#)
+}
+
 fn a_row_with_several_entries_comes_once() -> bool {
     Replicas::new()
         .put(ALL, "x.a", "[1, 3]")
@@ -227,7 +288,7 @@ fn a_combination_of_two_writes_is_found() -> bool {
 
 /// The same, but the second write comes from another region.
 fn a_combination_with_a_relayed_write_is_found() -> bool {
-    let mut replicas = Replicas::on(Stage::in_regions(&[("eu", 3), ("us", 1)]), &["b", "a"]);
+    let mut replicas = Replicas::on(Stage::in_regions(&[("eu", 3), ("us", 1)]), &[&["b", "a"]]);
     replicas.put(WITHOUT_0, "x.b", "1").stage.act(Act::Crash(1));
     replicas.stage.pause(30);
     let put = Operation::Put { value: Value::json(r#""text""#.to_owned()) };
@@ -389,6 +450,8 @@ scripts! {
     a_named_key_is_read_from_a_quorum: a_replaced_value_is_not_found needs NamedKeysAreRead;
     conditions_are_checked_on_the_merged_row: fields_of_two_replicas_match_together needs OneFieldAtReplicas;
     the_wild_keys_of_every_response_are_read: a_row_that_becomes_wild_is_found needs WildKeysEveryResponse;
+    one_lookup_reads_all_indexes_of_an_or: a_row_that_changes_its_branch_is_found needs UnionsAreOneList;
+    an_index_without_the_order_is_listed_by_key: a_row_that_moves_within_a_range_is_found needs UnorderedIndexesGoByKey;
     a_document_comes_only_at_its_own_position: a_row_with_several_entries_comes_once needs OwnPositionOnly;
     a_page_goes_no_further_than_all_replicas_have_come: a_row_behind_old_entries_is_found needs PageWaitsForAllLists;
     a_cursor_continues_among_equal_terms: rows_with_equal_terms_are_all_found needs CursorHasKey;

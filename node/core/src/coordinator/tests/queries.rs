@@ -7,7 +7,7 @@ mod votes;
 use shoal_protocol::client::{Find, Page, Scan, ScanScope};
 use shoal_protocol::conditional::Ballot;
 use shoal_protocol::index::{
-    IndexEntry, IndexPage, IndexSpec, IndexStage, LookupRange, PeerLookup,
+    IndexEntry, IndexPage, IndexRanges, IndexSpec, IndexStage, LookupRange, PeerLookup,
 };
 use shoal_protocol::object::{Digest, Versioned};
 use shoal_protocol::peer::{
@@ -282,10 +282,11 @@ impl Cluster {
         summarizer.response(scan, &rows, rows.len() == all.len())
     }
 
-    fn lookup(&self, lookup: &PeerLookup) -> PeerResponse {
+    /// Returns the entries that a lookup asks of one index, without their prefixes.
+    fn entries_of(&self, lookup: &PeerLookup, requested: &IndexRanges) -> BTreeSet<IndexEntry> {
         let index = self.scene.indexes[&lookup.keyspace]
             .iter()
-            .find(|index| index.id == lookup.index)
+            .find(|index| index.id == requested.index)
             .unwrap();
         let mut found = BTreeSet::new();
         for all in lookup
@@ -293,7 +294,7 @@ impl Cluster {
             .iter()
             .filter_map(|partition| self.entries.get(&(index.name.clone(), *partition)))
         {
-            for LookupRange { prefix, from, to } in &lookup.ranges {
+            for LookupRange { prefix, from, to } in &requested.ranges {
                 let whole = |at: &IndexEntry| IndexEntry {
                     term: [&prefix[..], &at.term[..]].concat().into(),
                     ..at.clone()
@@ -305,8 +306,24 @@ impl Cluster {
                 );
             }
         }
-        let mut entries: Vec<IndexEntry> = found.into_iter().collect();
-        entries.retain(|entry| index.spec.across || entry.collection == lookup.collection);
+        found.retain(|entry| index.spec.across || entry.collection == lookup.collection);
+        found
+    }
+
+    fn lookup(&self, lookup: &PeerLookup) -> PeerResponse {
+        let mut found: BTreeSet<IndexEntry> =
+            lookup.indexes.iter().flat_map(|index| self.entries_of(lookup, index)).collect();
+        let mut is_over_limit = false;
+        if let Some(by_key) = &lookup.by_key {
+            found = found.into_iter().map(|at| IndexEntry { term: Bytes::new(), ..at }).collect();
+            is_over_limit = found.len() > by_key.rows_max as usize;
+            if let Some((collection, key)) = by_key.after.clone() {
+                let after = IndexEntry { term: Bytes::new(), collection, key };
+                found.retain(|at| if lookup.reverse { *at < after } else { *at > after });
+            }
+        }
+
+        let mut entries = Vec::from_iter(found);
         if lookup.reverse {
             entries.reverse();
         }
@@ -315,8 +332,9 @@ impl Cluster {
         let wild = self
             .wild
             .as_ref()
+            .filter(|_| !is_over_limit)
             .map(|keys| keys.iter().map(|key| ("c".into(), (*key).into())).collect());
-        PeerResponse::Entries(IndexPage { entries, finished, wild })
+        PeerResponse::Entries(IndexPage { entries, finished, wild, searched_count: 0 })
     }
 }
 
@@ -386,7 +404,7 @@ fn too_many_rows_to_sort_need_an_index_but_can_be_counted() {
 }
 
 #[test]
-fn a_count_probes_an_index_only_if_one_response_has_all_its_entries() {
+fn a_count_takes_a_row_that_moves_between_two_responses_of_its_index() {
     let count = |orders_count| {
         let mut cluster = Cluster::with_orders(orders_count);
         cluster.index("date", false);
@@ -402,8 +420,8 @@ fn a_count_probes_an_index_only_if_one_response_has_all_its_entries() {
     };
 
     // A response of this cluster has 128 entries.
-    assert_eq!([count(100), count(200)], [(100, true), (200, false)]);
-    Rule::break_only(Some(Rule::CountsListEntriesAtOnce));
+    assert_eq!([count(100), count(200)], [(100, true), (200, true)]);
+    Rule::break_only(Some(Rule::UnorderedIndexesGoByKey));
     assert_eq!(count(200), (199, true));
 }
 

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use shoal_protocol::id::RequestId;
-use shoal_protocol::index::{IndexEntry, IndexPage, LOOKUP_BYTES_MAX, PeerLookup};
+use shoal_protocol::index::{ByKey, IndexEntry, IndexPage, LOOKUP_BYTES_MAX, PeerLookup};
 use shoal_protocol::peer::{ListRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
@@ -45,8 +45,9 @@ struct OpenBatch {
 #[derive(Debug, Default)]
 struct MergedList {
     response: Option<PeerResponse>,
-    /// The limit and the order of the lookup.
+    /// The limits and the order of the lookup.
     entries_max: usize,
+    searched_max: u32,
     reverse: bool,
 }
 
@@ -80,6 +81,7 @@ impl Node {
                     MergedList {
                         response: None,
                         entries_max: lookup.entries_max as usize,
+                        searched_max: lookup.by_key.as_ref().map_or(0, ByKey::searched_max),
                         reverse: lookup.reverse,
                     }
                 }
@@ -173,7 +175,9 @@ impl Node {
 
 /// Divides a lookup into parts that each make about `PART_SEARCHES_COUNT` searches.
 fn parts_of(lookup: &PeerLookup) -> Vec<ReplicaRequest> {
-    let count = PART_SEARCHES_COUNT.div_ceil(1 + lookup.ranges.len());
+    // Each index takes one search for its header and its wild rows.
+    let searches_count = lookup.indexes.len() + lookup.ranges().count();
+    let count = PART_SEARCHES_COUNT.div_ceil(searches_count.max(1));
     let part = |partitions: &[u16]| {
         let part = PeerLookup { partitions: partitions.to_vec(), ..lookup.clone() };
         ReplicaRequest::Lookup(Box::new(part))
@@ -214,8 +218,17 @@ impl MergedList {
             bytes += entry.bytes_count();
             bytes <= LOOKUP_BYTES_MAX
         });
-        let wild = a.wild.zip(b.wild).map(|(a, b)| a.into_iter().chain(b).collect());
-        IndexPage { finished: end.is_none() && entries.len() == all_count, entries, wild }
+
+        // Each further page by key would repeat the search, so its limit holds for all parts
+        // together.
+        let searched_count = a.searched_count.saturating_add(b.searched_count);
+        let wild = a.wild.zip(b.wild).filter(|_| searched_count <= self.searched_max);
+        IndexPage {
+            finished: end.is_none() && entries.len() == all_count,
+            entries,
+            wild: wild.map(|(a, b)| a.into_iter().chain(b).collect()),
+            searched_count,
+        }
     }
 }
 
@@ -235,7 +248,12 @@ mod tests {
             .bytes()
             .map(|key| IndexEntry { key: vec![key].into(), ..IndexEntry::default() })
             .collect();
-        PeerResponse::Entries(IndexPage { entries, finished, wild: Some(Vec::new()) })
+        PeerResponse::Entries(IndexPage {
+            entries,
+            finished,
+            wild: Some(Vec::new()),
+            searched_count: 0,
+        })
     }
 
     #[test]
@@ -249,11 +267,24 @@ mod tests {
             (false, [refusal(), page("a", true)], refusal()),
             (false, [page("a", true), refusal()], refusal()),
         ] {
-            let mut list = MergedList { response: None, entries_max: 4, reverse };
+            let mut list = MergedList { response: None, entries_max: 4, searched_max: 0, reverse };
             for part in parts {
                 list.add(part);
             }
             assert_eq!(list.response, Some(expected));
         }
+    }
+
+    #[test]
+    fn the_parts_of_a_lookup_by_key_share_its_limit() {
+        let part = |searched_count| IndexPage {
+            entries: Vec::new(),
+            finished: true,
+            wild: Some(Vec::new()),
+            searched_count,
+        };
+        let list = MergedList { searched_max: 10, ..MergedList::default() };
+        assert_eq!(list.merge(part(5), part(5)), part(10));
+        assert_eq!(list.merge(part(5), part(6)).wild, None);
     }
 }

@@ -1,9 +1,14 @@
 //! The lists of a plan, and the requests for them.
 //!
 //! A *list* is a sorted sequence that the walk reads from a quorum. The rows of each partition are
-//! a list, and so is each row that a query names. An index has one list for all partitions with the
-//! same replicas, which saves requests. On 24 nodes that still gives about 200 lists, so the walk
-//! first tries one list for each node (`Grouping`).
+//! a list, and so is each row that a query names. The indexes of a plan have one list for all
+//! partitions with the same replicas, which saves requests. On 24 nodes that still gives about 200
+//! lists, so the walk first tries one list for each node (`Grouping`).
+//!
+//! A list takes several responses, and writes go on between them. A row would be missed if it moved
+//! from a part that is still to come into one that was read. So all indexes of a plan share a list,
+//! and that list has the order of the result or of the keys. A row then keeps its position in the
+//! list unless its order field changes.
 //!
 //! Invariant: a quorum of the replicas of each partition lists it. Either the partitions of a list
 //! have the same replicas in each active layout, or each partition is in the lists of a quorum.
@@ -15,7 +20,7 @@ use bytes::Bytes;
 use shoal_protocol::access::SEPARATORS;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{NodeId, Partition};
-use shoal_protocol::index::{IndexEntry, LookupRange, PeerLookup};
+use shoal_protocol::index::{ByKey, IndexEntry, IndexRanges, LookupRange, PeerLookup};
 use shoal_protocol::peer::{Detail, ListRequest, PeerScan, Summarize};
 use shoal_protocol::query::TermRange;
 use shoal_protocol::time::WallTime;
@@ -32,7 +37,7 @@ pub(super) struct List {
     pub(super) partition: Partition,
     /// The indexes of the other partitions.
     pub(super) further: Vec<u16>,
-    /// Which index of the plan, or which named key.
+    /// Which of the keys that the query names; 0 in any other list.
     source: usize,
     /// The only node that is asked, if the list is one of `Grouping::Node`.
     pub(super) reader: Option<NodeId>,
@@ -94,16 +99,22 @@ impl QueryPlan {
         if !self.has_index() {
             return lists.collect();
         }
+        if self.indexes.iter().all(|access| access.ranges.is_empty()) {
+            return Vec::new();
+        }
         let lists: Vec<List> = if grouping == Grouping::Partition || lists.len() == 1 {
             lists.collect()
         } else {
             by_replicas(cluster, selection.scope(), lists)
         };
-        let sources =
-            (0..self.indexes.len()).filter(|source| !self.indexes[*source].ranges.is_empty());
-        sources
-            .flat_map(|source| lists.iter().map(move |list| List { source, ..list.clone() }))
-            .collect()
+        if Rule::UnionsAreOneList.is_broken() {
+            let of = |source| lists.iter().map(move |list| List { source, ..list.clone() });
+            return (0..self.indexes.len())
+                .filter(|at| !self.indexes[*at].ranges.is_empty())
+                .flat_map(of)
+                .collect();
+        }
+        lists
     }
 
     /// Returns the request for the part of a list after a position, or else for the beginning of
@@ -118,10 +129,47 @@ impl QueryPlan {
         let after = after
             .or(selection.after.as_ref().filter(|_| self.is_ordered))
             .map(|after| &after.entry);
-        let Some(access) = self.indexes.get(list.source) else {
+        if !self.has_index() {
             return ListRequest::Scan(Box::new(scan_request(selection, list, after, portion)));
-        };
+        }
 
+        // A list by key searches its whole ranges for each response.
+        let is_by_key = !self.is_ordered && !Rule::UnorderedIndexesGoByKey.is_broken();
+        let by_key = self.probe_max.filter(|_| is_by_key).map(|rows_max| ByKey {
+            after: after.map(|after| (after.collection.clone(), after.key.clone())),
+            rows_max: u32::try_from(rows_max).unwrap_or(u32::MAX),
+        });
+        let after = after.filter(|_| by_key.is_none());
+
+        let accesses = if Rule::UnionsAreOneList.is_broken() {
+            &self.indexes[list.source..=list.source]
+        } else {
+            &self.indexes[..]
+        };
+        let indexes = accesses
+            .iter()
+            .filter(|access| !access.ranges.is_empty())
+            .map(|access| self.ranges_after(selection, access, after));
+        ListRequest::Lookup(Box::new(PeerLookup {
+            class: list.partition.class,
+            partitions: [&[list.partition.index][..], &list.further[..]].concat(),
+            keyspace: selection.scan.keyspace,
+            indexes: indexes.collect(),
+            collection: selection.top_collection().cloned().unwrap_or_default(),
+            reverse: selection.scan.reverse,
+            entries_max: portion.rows_max.min(portion.bytes_max.div_ceil(ENTRY_BYTES)),
+            below: selection.scan.scope.root().is_some(),
+            by_key,
+        }))
+    }
+
+    /// Returns the parts of an index that follow an entry, or else all that the plan reads.
+    fn ranges_after(
+        &self,
+        selection: &Selection,
+        access: &IndexAccess,
+        after: Option<&IndexEntry>,
+    ) -> IndexRanges {
         let range = |(prefix, terms): (&Bytes, &TermRange)| {
             let mut prefix = prefix.clone();
             let (mut from, mut to) = bounds(selection, access, terms);
@@ -143,17 +191,7 @@ impl QueryPlan {
             .prefixes
             .iter()
             .flat_map(|prefix| access.ranges.iter().map(move |terms| (prefix, terms)));
-        ListRequest::Lookup(Box::new(PeerLookup {
-            class: list.partition.class,
-            partitions: [&[list.partition.index][..], &list.further[..]].concat(),
-            keyspace: selection.scan.keyspace,
-            index: access.index.id,
-            collection: selection.top_collection().cloned().unwrap_or_default(),
-            ranges: pairs.filter_map(range).collect(),
-            reverse: selection.scan.reverse,
-            entries_max: portion.rows_max.min(portion.bytes_max.div_ceil(ENTRY_BYTES)),
-            below: selection.scan.scope.root().is_some(),
-        }))
+        IndexRanges { index: access.index.id, ranges: pairs.filter_map(range).collect() }
     }
 }
 

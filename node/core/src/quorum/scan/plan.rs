@@ -3,11 +3,6 @@
 //! There are no statistics. To learn whether an index is selective, a plan *probes* it: it lists
 //! the entries before it reads any row, and gives way to the next plan if they are too many.
 //!
-//! A count or an aggregate must pass each row once, also while the row's indexed field is written.
-//! Such a write moves the row's entry, perhaps behind the walk, but never its key. So counts go by
-//! key, and an index serves them only if one response of a replica covers all entries that a row
-//! can have: the entries come in the order of keys, or a probe gets all of them at once.
-//!
 //! Source: docs/design/queries.md#plans.
 //! Invariants: all plans give the same rows. No plan lists entries of collections that the client
 //! may not read.
@@ -23,7 +18,6 @@ use shoal_protocol::query::{FieldPath, Query, TermKey, TermRange};
 use super::EXAMINED_ROWS_MAX;
 use super::selection::Selection;
 use crate::quorum::ClusterView;
-use crate::rules::Rule;
 
 /// One way to find the rows of a page.
 #[derive(Clone, Debug)]
@@ -32,7 +26,8 @@ pub(super) struct QueryPlan {
     pub(super) indexes: Vec<IndexAccess>,
     /// Whether the walk has the order of the result.
     pub(super) is_ordered: bool,
-    /// The most entries, if the plan is a probe.
+    /// The most entries, if the plan is a probe. An index that lacks the order of the result is
+    /// always probed, and has one entry for each row (see `lists`).
     pub(super) probe_max: Option<usize>,
 }
 
@@ -145,22 +140,14 @@ impl QueryPlan {
                     && same.fields_count == best.fields_count
                     && same.prefixes == best.prefixes
             }) {
-                Some(same) => same.ranges.extend(best.ranges),
+                Some(same) => {
+                    same.ranges.retain(|range| !best.ranges.contains(range));
+                    same.ranges.extend(best.ranges);
+                }
                 None => plan.indexes.push(best),
             }
         }
-
-        // Each index is a list of its own. A row that changes its branch could leave one list
-        // before that is read, and enter the other one afterwards.
-        if plan.indexes.len() > 1 && needs_entries_at_once(selection) {
-            return None;
-        }
         plan.has_index().then_some(plan)
-    }
-
-    /// Returns whether the plan fails unless each replica sends its whole list in one response.
-    pub(super) fn needs_whole_lists(&self, selection: &Selection) -> bool {
-        self.probe_max.is_some() && needs_entries_at_once(selection)
     }
 
     pub(super) const fn has_index(&self) -> bool {
@@ -244,11 +231,6 @@ impl IndexAccess {
     fn has_condition(&self) -> bool {
         self.fields_count > 1 || self.ranges != [TermRange::ALL]
     }
-}
-
-/// Returns whether one response of a replica must cover all entries that a row can have.
-fn needs_entries_at_once(selection: &Selection) -> bool {
-    selection.is_count && !Rule::CountsListEntriesAtOnce.is_broken()
 }
 
 /// Returns whether an index has entries for the whole scope, and names only rows that the client

@@ -404,8 +404,6 @@ impl ListWalk {
         let rows =
             1 + (2 * copies_count * wanted).div_ceil(self.lists.len()) + 3 * list.taken_count;
         let rows = list.comparison.gap().map_or(rows, |gap| gap.rows_max.min(rows));
-        // A list that gets no second request may have all the entries.
-        let rows = if self.plan.needs_whole_lists(selection) { wanted } else { rows };
         let pool = cx.response_bytes_max as u64 / 2;
         // One pool of bytes is divided evenly, and a second one by what each list has given.
         let earned = pool * list.taken_bytes as u64 / pool.max(self.progress.taken_bytes as u64);
@@ -458,8 +456,7 @@ impl ListWalk {
             if let PeerResponse::Entries(page) = &mut response
                 && !(Rule::WildKeysEveryResponse.is_broken() && feed.received_count > 0)
             {
-                let is_split = !page.finished && self.plan.needs_whole_lists(selection);
-                self.progress.may_lack_keys |= is_split || page.wild.is_none();
+                self.progress.may_lack_keys |= page.wild.is_none();
                 wild.extend(page.wild.take().unwrap_or_default());
             }
             if response == PeerResponse::Refused(Refusal::UnknownView) {
@@ -560,8 +557,8 @@ impl ListWalk {
         self.plan.probe_max.is_some() && !self.progress.has_ended
     }
 
-    /// Returns whether a replica has more wild keys than it can name, or more entries than one
-    /// response has, if the plan needs them at once.
+    /// Returns whether a replica has more wild keys than it can name, or more rows than a probe
+    /// allows.
     pub(super) const fn may_lack_keys(&self) -> bool {
         self.progress.may_lack_keys
     }

@@ -19,7 +19,7 @@ use crate::engine::rows::corrupt_keys::{Search, is_corrupt};
 use crate::engine::rows::snapshot::Snapshot;
 use crate::index::entry::{self, EntryRange, Section, entries_of};
 use crate::index::first::FirstEntries;
-use crate::index::{Indexes, LookupError, LookupRequest};
+use crate::index::{Found, IndexSearch, Indexes, LookupError, LookupRequest};
 use crate::key::{RowKey, encode_partition, successor};
 use crate::row::SealedKind;
 use crate::rowset::VerifyReport;
@@ -32,20 +32,34 @@ use super::{SectionHeader, Sections, may_have_rows};
 type EntryGap = Range<Vec<u8>>;
 
 impl Snapshot {
-    /// Searches the present section of a request.
+    /// Searches all indexes of a request in its present partition. They must share one snapshot,
+    /// because a flush can move a row from one index to another.
     pub(crate) fn look_up(
         &self,
         request: &mut LookupRequest,
     ) -> Result<Result<(), LookupError>, StoreFailure> {
-        let extent = request.section.extent();
-        let (header, mut gap) = self.search_header(request.section)?;
+        for search in &mut request.searches {
+            if let Err(error) = self.search_section(search, &mut request.found)? {
+                return Ok(Err(error));
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    fn search_section(
+        &self,
+        search: &mut IndexSearch,
+        found: &mut Found,
+    ) -> Result<Result<(), LookupError>, StoreFailure> {
+        let extent = search.section.extent();
+        let (header, mut gap) = self.search_header(search.section)?;
         let is_built = match header {
             Some(header) => header.next.is_none(),
             None => !may_have_rows(&self.rows, extent)?,
         };
         if !is_built && !StorageRule::IndexesAreBuilt.is_broken() {
             // A damaged header must not wait for the next sweep.
-            let corrupt_at = Sections::read(&self.indexes, &request.section.prefix())?.corrupt_at;
+            let corrupt_at = Sections::read(&self.indexes, &search.section.prefix())?.corrupt_at;
             return Ok(Err(corrupt_at.map_or(LookupError::Unbuilt, LookupError::CorruptKey)));
         }
         if self.quarantines.contains_key(&extent.partition) {
@@ -63,7 +77,7 @@ impl Snapshot {
         }
 
         let mut suspect: Option<Vec<u8>> = None;
-        request.find_collections::<StoreFailure>(|from| {
+        search.find_collections::<StoreFailure>(&mut found.wild, |from| {
             let mut first: Option<Vec<u8>> = None;
             suspect =
                 Search::ascending(SealedKind::Index, from).run(&self.indexes, |entry, _| {
@@ -78,8 +92,10 @@ impl Snapshot {
 
         // Search for the wild rows (see `index.rs`) first. Their entries would follow the header,
         // so the gap behind it mostly shows that there are none.
-        for (ranges, page) in request.searches.iter_mut().rev() {
-            for range in ranges.iter() {
+        for (ranges, page) in
+            [(&search.wild_ranges, &mut found.wild), (&search.ranges, &mut found.requested)]
+        {
+            for range in ranges {
                 let is_needless = gap.contains(&range.from)
                     && (range.to <= gap.end || page.ends_below(range, &gap.end));
                 if !is_needless

@@ -1,11 +1,13 @@
 //! Indexes: their check in random histories, and single cases with a store in front of the file.
 
 mod building;
+mod moving;
 mod subtrees;
 mod verifying;
 
 use shoal_protocol::index::{
-    IndexEntry, IndexPage, IndexSpec, IndexStage, LookupRange, PeerLookup, WILD_COUNT_MAX,
+    IndexEntry, IndexPage, IndexRanges, IndexSpec, IndexStage, LookupRange, PeerLookup,
+    WILD_COUNT_MAX,
 };
 use shoal_protocol::object::Totals;
 use shoal_protocol::peer::Refusal;
@@ -210,10 +212,7 @@ impl IndexedStore {
     }
 
     fn wild_count(&mut self) -> Option<usize> {
-        self.page(&PeerLookup { ranges: Vec::new(), ..lookup(false) })
-            .unwrap()
-            .wild
-            .map(|keys| keys.len())
+        self.page(&lookup_of(false, &[])).unwrap().wild.map(|keys| keys.len())
     }
 
     fn percent(&self) -> u8 {
@@ -241,16 +240,20 @@ pub(super) fn key(name: &str) -> RowKey {
 }
 
 pub(super) fn lookup(across: bool) -> PeerLookup {
+    lookup_of(across, &[LookupRange::default()])
+}
+
+fn lookup_of(across: bool, ranges: &[LookupRange]) -> PeerLookup {
     PeerLookup {
         class: partition(0).class,
         partitions: vec![partition(0).index],
         keyspace: keyspace(false),
-        index: spec(across).id(),
+        indexes: vec![IndexRanges { index: spec(across).id(), ranges: ranges.to_vec() }],
         collection: "c".into(),
-        ranges: vec![LookupRange::default()],
         reverse: false,
         entries_max: 20,
         below: false,
+        by_key: None,
     }
 }
 
@@ -275,12 +278,7 @@ fn ranges_are_merged_without_their_prefixes() {
         [(false, false, "0346"), (true, false, "0346"), (true, true, "8764")]
     {
         let page = rig
-            .page(&PeerLookup {
-                ranges: ranges.to_vec(),
-                reverse,
-                entries_max: 4,
-                ..lookup(across)
-            })
+            .page(&PeerLookup { reverse, entries_max: 4, ..lookup_of(across, &ranges) })
             .unwrap();
         assert!(!page.finished && page.entries.iter().all(|entry| entry.term.is_empty()));
         assert_eq!(
@@ -304,8 +302,7 @@ fn a_gap_between_entries_hides_no_range_before_or_behind_it() {
     for (across, reverse, expected) in
         [(false, false, "124"), (true, false, "124"), (true, true, "421")]
     {
-        let page =
-            rig.page(&PeerLookup { ranges: ranges.to_vec(), reverse, ..lookup(across) }).unwrap();
+        let page = rig.page(&PeerLookup { reverse, ..lookup_of(across, &ranges) }).unwrap();
         assert_eq!(
             page.entries.iter().map(|entry| char::from(entry.key[0])).collect::<String>(),
             expected
@@ -341,7 +338,7 @@ fn pages_have_the_entries_of_rows_and_memtables_between_any_bounds_in_both_direc
                 entries_max: 3,
                 ..lookup(collection.is_empty())
             };
-            rest.ranges[0] =
+            rest.indexes[0].ranges[0] =
                 LookupRange { from: from.clone(), to: Some(to.clone()), ..LookupRange::default() };
             let mut found = Vec::new();
             loop {
@@ -350,9 +347,9 @@ fn pages_have_the_entries_of_rows_and_memtables_between_any_bounds_in_both_direc
                 found.extend(page.entries);
                 let Some(last) = found.last().filter(|_| !page.finished) else { break };
                 if reverse {
-                    rest.ranges[0].to = Some(last.clone())
+                    rest.indexes[0].ranges[0].to = Some(last.clone())
                 } else {
-                    rest.ranges[0].from = last.successor()
+                    rest.indexes[0].ranges[0].from = last.successor()
                 }
             }
             if reverse {

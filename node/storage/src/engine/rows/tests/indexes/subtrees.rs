@@ -34,9 +34,9 @@ fn pages_merge_the_collections_of_a_subtree_by_their_terms() {
             found.extend(rig.page(&rest).unwrap().entries);
             let last = found.last().unwrap();
             if reverse {
-                rest.ranges[0].to = Some(last.clone())
+                rest.indexes[0].ranges[0].to = Some(last.clone())
             } else {
-                rest.ranges[0].from = last.successor()
+                rest.indexes[0].ranges[0].from = last.successor()
             }
         }
         if reverse {
