@@ -2,13 +2,13 @@
 //!
 //! Source: docs/guides/documents.md.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
 use serde_json::{Value, json};
 use shoal_protocol::query::{Query, QueryForm};
 
-use super::ledger::{Edits, Reading};
+use super::ledger::Reading;
 use crate::cluster::dice::Dice;
 
 /// The conditions and the order of a query.
@@ -100,10 +100,10 @@ impl Filter {
     pub(super) fn term(&self, reading: &Reading) -> Option<Scalar> {
         let holds = |path: &str, operator: &str, operand: &Value| match operator {
             "exists" => *operand == values(reading, path).next().is_some(),
-            "ne" => !terms(reading, path).any(|(term, _)| compare(&term, "eq", operand)),
+            "ne" => !terms(reading, path).any(|term| compare(&term, "eq", operand)),
             "all" => scalars(operand)
                 .iter()
-                .all(|required| terms(reading, path).any(|(term, _)| term == *required)),
+                .all(|required| terms(reading, path).any(|term| term == *required)),
             _ => self.first(reading, path).is_some(),
         };
         let mut paths = self.conditions.iter();
@@ -115,53 +115,7 @@ impl Filter {
         if !self.or.is_empty() && self.or.iter().all(|branch| branch.term(reading).is_none()) {
             return None;
         }
-        self.order_path().map_or(Some(Scalar::Null), |path| Some(self.first(reading, path)?.0))
-    }
-
-    /// Returns whether all `readings` owe their term to the same write, in each field whose index
-    /// can serve the query.
-    pub(super) fn has_same_write(&self, readings: &[&Reading]) -> bool {
-        let equalities = self
-            .conditions
-            .iter()
-            .filter(|(_, tests)| tests.contains_key("eq"))
-            .map(|(path, _)| *path);
-        let is_steady = |branch: &Self| {
-            let compares = |operator: &&str| is_comparison(operator);
-            let mut compared =
-                branch.conditions.iter().filter(|(_, tests)| tests.keys().any(compares));
-            readings.iter().all(|reading| branch.term(reading).is_some())
-                && compared.all(|(path, _)| branch.has_same_write_at(readings, path))
-                && branch.has_same_writes_for_all(readings)
-        };
-        equalities.chain(self.order_path()).all(|path| self.has_same_write_at(readings, path))
-            && self.has_same_writes_for_all(readings)
-            && (self.or.is_empty() || self.or.iter().any(is_steady))
-    }
-
-    fn has_same_write_at(&self, readings: &[&Reading], path: &str) -> bool {
-        let writes = readings
-            .iter()
-            .map(|reading| self.first(reading, path).map_or(0, |(_, writes)| writes));
-        writes.fold(Edits::MAX, |common, writes| common & writes) != 0
-    }
-
-    /// Returns whether all `readings` owe each value of an `all` to the same write. An index is
-    /// searched for any one of these values.
-    fn has_same_writes_for_all(&self, readings: &[&Reading]) -> bool {
-        for (path, tests) in &self.conditions {
-            for required in tests.get("all").into_iter().flat_map(scalars) {
-                let mut common = Edits::MAX;
-                for reading in readings {
-                    let equal = terms(reading, path).filter(|(term, _)| *term == required);
-                    common &= equal.fold(0, |any, (_, writes)| any | writes);
-                }
-                if common == 0 {
-                    return false;
-                }
-            }
-        }
-        true
+        self.order_path().map_or(Some(Scalar::Null), |path| self.first(reading, path))
     }
 
     fn order_path(&self) -> Option<&'static str> {
@@ -174,17 +128,16 @@ impl Filter {
         self.order.or(ranged.next().filter(|_| ranged.next().is_none()))
     }
 
-    /// Returns the first term that meets all comparisons on `path`, and the writes that have
-    /// brought it.
-    fn first(&self, reading: &Reading, path: &str) -> Option<(Scalar, Edits)> {
-        let mut matching: BTreeMap<Scalar, Edits> = BTreeMap::new();
-        for (mut term, writes) in terms(reading, path) {
+    /// Returns the first term that meets all comparisons on `path`.
+    fn first(&self, reading: &Reading, path: &str) -> Option<Scalar> {
+        let mut matching = BTreeSet::new();
+        for mut term in terms(reading, path) {
             let mut tests = self.conditions.get(path).into_iter().flatten();
             if tests.all(|(operator, operand)| compare(&term, operator, operand)) {
                 if let Scalar::Text(text) = &mut term {
                     text.truncate(ORDERED_BYTES);
                 }
-                *matching.entry(term).or_default() |= writes;
+                matching.insert(term);
             }
         }
         if self.reverse { matching.pop_last() } else { matching.pop_first() }
@@ -211,24 +164,23 @@ fn compare(term: &Scalar, operator: &str, operand: &Value) -> bool {
         })
 }
 
-fn values(reading: &Reading, path: &str) -> impl Iterator<Item = (Value, Edits)> {
+fn values(reading: &Reading, path: &str) -> impl Iterator<Item = Value> {
     let pointer = format!("/{}", path.replace('.', "/"));
-    reading.iter().filter_map(move |((field, json), writes)| {
+    reading.keys().filter_map(move |(field, json)| {
         let inside = pointer.strip_prefix(field)?;
-        Some((json.parse::<Value>().ok()?.pointer_mut(inside)?.take(), *writes))
+        Some(json.parse::<Value>().ok()?.pointer_mut(inside)?.take())
     })
 }
 
-fn terms(reading: &Reading, path: &str) -> impl Iterator<Item = (Scalar, Edits)> {
-    values(reading, path)
-        .flat_map(|(value, writes)| scalars(&value).into_iter().map(move |term| (term, writes)))
+fn terms(reading: &Reading, path: &str) -> impl Iterator<Item = Scalar> {
+    values(reading, path).flat_map(|value| scalars(&value))
 }
 
 /// Returns each list of terms that a document may show at `path`: those of one sibling, or of all
 /// elements of a set.
 pub(super) fn shown_terms(reading: &Reading, path: &str) -> Vec<Vec<Scalar>> {
     let pointer = format!("/{}", path.replace('.', "/"));
-    let all = |reading: &Reading| terms(reading, path).map(|(term, _)| term).collect::<Vec<_>>();
+    let all = |reading: &Reading| terms(reading, path).collect::<Vec<_>>();
     let siblings = reading.keys().filter(|(field, _)| pointer.starts_with(field.as_str()));
     siblings.map(|pair| all(&Reading::from([(pair.clone(), 0)]))).chain([all(reading)]).collect()
 }

@@ -2,10 +2,9 @@
 //! ledgers.
 //!
 //! Rules: each row is a *reading* of its document (one of the states that `ledger` allows a quorum
-//! read to show), and matches. Positions ascend. A document that matches in all readings, by the
-//! same write, comes exactly once. A count takes each document at most once, and must take it if
-//! it matches in all readings, by whichever writes. The check ignores indexes, because they must
-//! not change the rows.
+//! read to show), and matches. Positions ascend. A document that matches in all readings, at the
+//! same position, comes exactly once. A count takes each document at most once, and must take it if
+//! it matches in all readings. The check ignores indexes, because they must not change the rows.
 //! Source: docs/design/queries.md.
 
 use std::collections::BTreeSet;
@@ -190,8 +189,7 @@ impl Search {
             };
             most += if self.counts { positions_count.min(1) } else { positions_count };
             let always_matches = !terms.is_empty() && !terms.contains(&None);
-            let is_sure = always_matches
-                && (self.counts || (terms.len() == 1 && self.filter.has_same_write(&present)));
+            let is_sure = always_matches && (self.counts || terms.len() == 1);
             totals = totals.filter(|_| !readings.is_empty());
             if let Some((path, bounds)) = &mut totals {
                 let matching = present.iter().filter(|reading| self.filter.term(reading).is_some());
