@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn only_the_base_state_restores_the_value() {
-        let (base, proposed) = (state(2, b'1', 5_000), state(3, b'1', 5_000));
+        let base = state(2, b'1', 5_000);
+        let proposed = state(3, b'1', 5_000);
         let omitted = BaseValues::of(&base).find_in(&proposed).unwrap();
         let sent = proposed.clone().without(omitted);
         assert_eq!(sent.values_bytes(), 0);
