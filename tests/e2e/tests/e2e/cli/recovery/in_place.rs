@@ -145,15 +145,18 @@ fn a_restore_that_cannot_save_the_present_data_changes_nothing() {
 
 #[test]
 fn root_adds_no_backup_to_the_repository_of_another_user() {
-    if !tier::is_release() || !rustix::process::geteuid().is_root() {
+    if !tier::is_release() {
         return;
+    }
+    if !rustix::process::geteuid().is_root() {
+        return println!("NOT RUN: this test needs root");
     }
     let dev = Dev::start_one();
     let backup = "backup create backup --keyspace docs";
     run_all(&dev, &["put docs/c/k 1", "backup init backup", backup, "put docs/c/k 2"]);
     std::os::unix::fs::chown(dev.place.path("backup"), Some(1_000), None).unwrap();
 
-    let refused = run(&dev, "restore backup --in-place");
+    let refused = run(&dev, "restore backup --backup 1 --in-place");
     assert!(refused.err.contains("run the restore as that user"), "{refused:?}");
     assert_eq!(run(&dev, "get docs/c/k").ok(), "2\n");
 }
@@ -169,7 +172,8 @@ fn the_command_that_undoes_a_restore_names_the_same_cluster() {
         &["put docs/c/k 1", "backup init backup", "backup create backup --keyspace docs"],
     );
     let url = run(&dev, "connect-info").ok();
-    let undo = way_back(run(&dev, &format!("--url {} restore backup --in-place", url.trim())));
+    let undo =
+        way_back(run(&dev, &format!("--url {} restore backup --backup 1 --in-place", url.trim())));
     assert!(undo.contains(&format!(" --url '{}'", url.trim())), "{undo}");
 }
 
