@@ -636,8 +636,8 @@ impl EventLoop {
                 self.io.send(link, Command::RespondToPeer { request, response });
             }
             Effect::ProgressToClient { connection, request } => {
-                // HTTP has no frame for this.
-                if !self.connections.http_requests.contains_key(&connection) {
+                // HTTP has no frame for this, and the node's own work has no connection.
+                if self.connections.has_client(connection) {
                     self.io.send(connection, Command::Progress { request });
                 }
             }

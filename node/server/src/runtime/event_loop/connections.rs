@@ -46,6 +46,10 @@ impl Connections {
         }
     }
 
+    pub(super) fn has_client(&self, connection: ConnectionId) -> bool {
+        self.clients.contains(&connection)
+    }
+
     pub(super) fn clients(&self) -> impl Iterator<Item = ConnectionId> {
         self.clients.iter().copied()
     }
