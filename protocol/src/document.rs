@@ -11,6 +11,7 @@ pub mod index;
 mod parts;
 mod plain;
 pub mod query;
+pub(crate) mod summary;
 mod writing;
 
 use std::collections::BTreeMap;

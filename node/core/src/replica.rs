@@ -75,6 +75,7 @@ use self::authors::Authors;
 use self::backpressure::queue::WriteQueue;
 use self::backup::KeysRequest;
 use self::loading::OpenPages;
+use self::lookup::{NamedPage, RunningLookup};
 use self::minter::Minter;
 use self::oversize::Oversize;
 use self::pages::RunningScan;
@@ -198,7 +199,8 @@ pub struct Replica<T> {
     parked: Parked<T>,
     scans: BTreeMap<ScanId, RunningScan<T>>,
     feeds: BTreeMap<FeedId, KeysRequest<T>>,
-    lookups: BTreeMap<LookupId, (T, Option<Tenant>)>,
+    lookups: BTreeMap<LookupId, RunningLookup<T>>,
+    named_pages: BTreeMap<ScanId, NamedPage<T>>,
     watches: Watchers<T>,
     pages: OpenPages<T>,
 
@@ -274,6 +276,7 @@ impl<T: Clone> Replica<T> {
             scans: BTreeMap::new(),
             feeds: BTreeMap::new(),
             lookups: BTreeMap::new(),
+            named_pages: BTreeMap::new(),
             watches: Watchers::default(),
             pages: OpenPages::new(),
             store_effects: Vec::new(),
@@ -319,6 +322,7 @@ impl<T: Clone> Replica<T> {
             + self.scans.len()
             + self.feeds.len()
             + self.lookups.len()
+            + self.named_pages.len()
             + self.pages.len()
     }
 
@@ -336,7 +340,8 @@ impl<T: Clone> Replica<T> {
 
     /// Returns the tenant for which a page is read.
     pub(crate) fn scanner(&self, id: ScanId) -> Tenant {
-        self.scans.get(&id).and_then(|scan| scan.tenant).unwrap_or(Tenant::BACKGROUND)
+        let of_scan = self.scans.get(&id).and_then(|scan| scan.tenant);
+        of_scan.or_else(|| self.named_pages.get(&id)?.tenant).unwrap_or(Tenant::BACKGROUND)
     }
 
     /// Returns whether responses wait for the disk, and it has synced nothing for long.
@@ -436,8 +441,11 @@ impl<T: Clone> Replica<T> {
     /// Handles a completion of the storage engine.
     pub fn stored(&mut self, now: Now, done: StoreDone, out: &mut Vec<ReplicaEffect<T>>) {
         let mut events = Vec::new();
-        let scanner =
-            if let StoreDone::Scanned(read) = &done { Some(self.scanner(read.id)) } else { None };
+        let scanner = if let StoreDone::Scanned(read) | StoreDone::Examined(read, _) = &done {
+            Some(self.scanner(read.id))
+        } else {
+            None
+        };
 
         // Measure what the completion does: a sync tells how fast the disk is, and the work of
         // merging a page is charged to the tenant of its scan.
@@ -481,6 +489,9 @@ impl<T: Clone> Replica<T> {
                     }
                 }
                 out.push(ReplicaEffect::Damaged(keys));
+            }
+            StoreEvent::Scanned { id, page } if let Some(named) = self.named_pages.remove(&id) => {
+                out.push(self.named_rows_read(named, page))
             }
             StoreEvent::Scanned { id, page } => {
                 out.push(match self.scans.remove(&id) {
@@ -555,7 +566,8 @@ impl<T: Clone> Replica<T> {
         let mut unserved: Vec<T> = self.writes.take_all().map(|incoming| incoming.from).collect();
         unserved.extend(take(&mut self.scans).into_values().map(|scan| scan.from));
         unserved.extend(take(&mut self.feeds).into_values().map(|request| request.from));
-        unserved.extend(take(&mut self.lookups).into_values().map(|(from, _)| from));
+        unserved.extend(take(&mut self.lookups).into_values().map(|lookup| lookup.from));
+        unserved.extend(take(&mut self.named_pages).into_values().map(|named| named.from));
         unserved.extend(self.parked.take_if(|_| true).into_iter().map(|incoming| incoming.from));
         unserved.extend(self.scheduler.take_all().into_iter().map(|incoming| incoming.from));
         unserved.extend(self.watches.take_all());

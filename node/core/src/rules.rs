@@ -211,8 +211,10 @@ pub enum Rule {
     QuorumNamesKeys,
     /// A replica that is catching up names no keys.
     CaughtUpNamesKeys,
-    /// A key that an index names is read from a quorum, also from replicas that did not name it.
+    /// A key that an index names is read from a quorum, unless a quorum has sent its digest.
     NamedKeysAreRead,
+    /// The row that comes with an entry counts only if a quorum has sent the same digest.
+    NamedRowsAreCompared,
     /// The conditions of a query need only hold together for the merged row.
     OneFieldAtReplicas,
     /// The wild keys of every response are read.
@@ -400,10 +402,11 @@ impl Rule {
     ];
 
     /// The rules of queries.
-    pub const QUERIES: [Self; 18] = [
+    pub const QUERIES: [Self; 19] = [
         Self::QuorumNamesKeys,
         Self::CaughtUpNamesKeys,
         Self::NamedKeysAreRead,
+        Self::NamedRowsAreCompared,
         Self::OneFieldAtReplicas,
         Self::WildKeysEveryResponse,
         Self::OwnPositionOnly,

@@ -14,7 +14,7 @@ use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{ClusterId, KeyspaceId, Lsn, Partition};
 use shoal_protocol::index::IndexPage;
 use shoal_protocol::object::DigestKey;
-use shoal_protocol::peer::{ExaminedRow, Refusal, Summarizer};
+use shoal_protocol::peer::{ExaminedRun, Refusal};
 use shoal_protocol::repair::CutId;
 
 use crate::feed::watching::Changed;
@@ -29,10 +29,11 @@ use crate::maintenance::sweeping::{DueRows, Sweep, Swept};
 use crate::maintenance::usage::UsageTask;
 use crate::memtable::Memtable;
 use crate::progress::RowsAt;
+use crate::read::examining::ExamineRequest;
 use crate::rowset::{
     FeedRow, FeedRows, IngestRow, LoadedRow, ScannedRows, VerifyReport, WriteVolume,
 };
-use crate::tree::Quarantine;
+use crate::tree::{Fanout, Quarantine};
 
 /// Work for the engine, grouped by storage thread.
 #[derive(Clone, Debug)]
@@ -97,6 +98,8 @@ pub enum ReadEffect {
     Load { keys: Vec<RowKey> },
     /// Read a page of rows in key order. `Scanned` follows.
     Scan(ScanRequest),
+    /// Read and examine a page of rows for a query. `Examined` follows.
+    Examine(Box<ExamineRequest>),
     /// Read a page of an index. `LookedUp` follows.
     Lookup(Box<LookupRequest>),
     /// Read a page of a partition's change feed. `FeedRead` follows.
@@ -122,6 +125,7 @@ impl ReadEffect {
             self,
             Self::Load { .. }
                 | Self::Scan(_)
+                | Self::Examine(_)
                 | Self::Lookup(_)
                 | Self::Feed(FeedRequest { content: FeedContent::Watched { .. }, .. })
         )
@@ -242,33 +246,6 @@ pub struct ScanRequest {
     pub rows_max: usize,
     /// The page ends after the row with which it has this many bytes of objects.
     pub bytes_max: usize,
-    /// `None` if the objects themselves are wanted.
-    pub examination: Option<Examination>,
-}
-
-/// Lets the reader thread of a scan examine the rows, and unpack only those that this needs.
-#[derive(Clone, Debug)]
-pub struct Examination {
-    pub summarizer: Arc<Summarizer>,
-    /// The rows that the reader only unpacks, because they must first be joined with memtables.
-    pub joined: JoinedKeys,
-}
-
-/// The keys of a scan that may have entries in a memtable.
-#[derive(Clone, Debug)]
-pub enum JoinedKeys {
-    /// In ascending order.
-    Only(Arc<Vec<RowKey>>),
-    All,
-}
-
-impl JoinedKeys {
-    pub(crate) fn contains(&self, key: &RowKey) -> bool {
-        match self {
-            Self::Only(keys) => keys.binary_search(key).is_ok(),
-            Self::All => true,
-        }
-    }
 }
 
 /// A completion from the engine.
@@ -291,6 +268,8 @@ pub enum StoreDone {
     },
     /// A page of rows was read.
     Scanned(ScannedRows),
+    /// A page of rows was examined, in ranges like those of a tree of this shape.
+    Examined(ScannedRows, Fanout),
     /// A page of an index was read.
     LookedUp(Box<LookedUp>),
     /// A page of a change feed was read.
@@ -497,8 +476,8 @@ pub struct ScanRow {
     pub object: Bytes,
     /// Lsn of the newest delta in the object.
     pub lsn: Lsn,
-    /// Each row of `Store::examine` has this, and no other one.
-    pub examined: Option<ExaminedRow>,
+    /// Each row of `Store::examine` has this, and no other one. It can stand for earlier rows, too.
+    pub examined: Option<ExaminedRun>,
 }
 
 impl ScanRow {

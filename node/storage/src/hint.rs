@@ -98,6 +98,7 @@ impl HintGroup {
             to: None,
             summarize: None,
             subtree: None,
+            further: Vec::new(),
         }
     }
 }

@@ -59,9 +59,10 @@ pub struct LookupId(pub u64);
 #[derive(Clone, Debug)]
 pub struct LookupRequest {
     pub(crate) id: LookupId,
+    /// Ascending.
     pub(crate) partitions: Vec<Partition>,
-    /// The partition that is being searched.
-    partition: Partition,
+    /// A partition of the file that is being searched.
+    pub(crate) partition: Partition,
     pub(crate) searches: Vec<IndexSearch>,
     pub(crate) found: Found,
     /// Whether some rows are wild only until they are read, or until their index is merged.
@@ -90,18 +91,14 @@ pub(crate) struct Found {
     pub(crate) wild: FirstEntries,
 }
 
-impl LookupRequest {
+impl IndexSearch {
+    /// Returns whether the search finds the collections of a subtree first.
+    pub(crate) const fn is_skip_scan(&self) -> bool {
+        self.skip_scan.is_some()
+    }
+
     /// Prepares the search of a partition.
     pub(crate) fn move_to(&mut self, partition: Partition) {
-        self.partition = partition;
-        for search in &mut self.searches {
-            search.move_to(partition);
-        }
-    }
-}
-
-impl IndexSearch {
-    fn move_to(&mut self, partition: Partition) {
         self.section.partition = partition;
         for range in self.ranges.iter_mut().chain(&mut self.wild_ranges) {
             range.move_to(partition);
@@ -110,6 +107,9 @@ impl IndexSearch {
 
     /// Searches a set of entries in all partitions of a lookup.
     fn search_memory(&mut self, lookup: &PeerLookup, entries: &EntrySet, found: &mut Found) {
+        if entries.is_empty() {
+            return;
+        }
         for partition in lookup.each_partition() {
             self.move_to(partition);
             self.find_collections_in(entries, &mut found.wild);
@@ -137,7 +137,8 @@ impl Found {
         let Self { requested, wild } = self;
         let searched_count = requested.searched_count();
         if requested.is_over_limit() {
-            return IndexPage { entries: Vec::new(), finished: true, wild: None, searched_count };
+            let (entries, rows) = Default::default();
+            return IndexPage { entries, finished: true, wild: None, searched_count, rows };
         }
         let names = wild.decode().into_iter().map(|entry| (entry.collection, entry.key));
         IndexPage {
@@ -145,6 +146,7 @@ impl Found {
             finished: requested.has_all(),
             wild: wild.has_all().then(|| names.collect()),
             searched_count,
+            rows: Vec::new(),
         }
     }
 }
@@ -286,7 +288,8 @@ impl Store {
             is_unsettled |= self.lookups.whole.is_unsettled(lookup.keyspace, requested.index);
         }
 
-        let partitions: Vec<Partition> = lookup.each_partition().collect();
+        let mut partitions: Vec<Partition> = lookup.each_partition().collect();
+        partitions.sort_unstable();
         let lsn = partitions.iter().map(|each| postings.last(*each)).max().unwrap_or_default();
         self.lookups.count += 1;
         let id = LookupId(self.lookups.count);

@@ -65,7 +65,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use shoal_protocol::id::{Actor, KeyspaceId, Lsn};
 use shoal_protocol::object::DigestKey;
-use shoal_protocol::peer::{PeerScan, Summarizer};
+use shoal_protocol::peer::PeerScan;
 
 use feed::Feeds;
 use feed::intents::IntentWatermarks;
@@ -83,9 +83,9 @@ use read::scan::Scans;
 
 pub use budget::{PRESSURE_CEILING, PRESSURE_FULL, StoreBudget, slowdown};
 pub use effect::{
-    DiskSpace, Examination, FeedContent, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId,
-    JoinedKeys, PersistId, ReadEffect, Recovered, RepairEvent, RowsEffect, ScanId, ScanPage,
-    ScanRequest, ScanRow, StoreDone, StoreEffect, StoreEvent, StoreFailure, WalEffect, WalRecord,
+    DiskSpace, FeedContent, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, PersistId,
+    ReadEffect, Recovered, RepairEvent, RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow,
+    StoreDone, StoreEffect, StoreEvent, StoreFailure, WalEffect, WalRecord,
 };
 pub use feed::watching::{Changed, NewWatch, WatchId};
 pub use hint::{HintGroup, HintKey, data_partition, hint_partition, is_hint_partition};
@@ -106,6 +106,7 @@ pub use memtable::{Delta, Memtable, MemtableEntry};
 pub use packed::{PackedRow, unpack_rows};
 pub use progress::RowsAt;
 pub use read::cache::ObjectRef;
+pub use read::examining::ExamineRequest;
 pub use rowset::{
     CommittedChunk, FeedRow, FeedRows, IngestRow, LoadedRow, RowRead, ScannedRow, ScannedRows,
     StoredRow, VerifyReport, WriteVolume,
@@ -298,18 +299,7 @@ impl Store {
     /// Without a collection, the scan's prefix filters the keys of the whole partition; with one,
     /// it selects a range.
     pub fn scan(&mut self, scan: &PeerScan, out: &mut Vec<StoreEffect>) -> ScanId {
-        self.begin_scan(scan, None, out)
-    }
-
-    /// Does the same as `scan`, and has each row examined. The rows then lack the objects that
-    /// `summarizer` does not need.
-    pub fn examine(
-        &mut self,
-        scan: &PeerScan,
-        summarizer: Arc<Summarizer>,
-        out: &mut Vec<StoreEffect>,
-    ) -> ScanId {
-        self.begin_scan(scan, Some(summarizer), out)
+        self.begin_scan(scan, out)
     }
 
     /// Returns whether the engine works: false from `StoreEvent::Failed` to `Reopened`.
@@ -429,6 +419,7 @@ impl Store {
             }
             StoreDone::Loaded { rows, at } => self.loaded(rows, at, out, events),
             StoreDone::Scanned(read) => self.scanned(&read, out, events),
+            StoreDone::Examined(read, fanout) => self.examined(read, fanout, out, events),
             StoreDone::LookedUp(done) => self.looked_up(*done, out, events),
             StoreDone::FeedRead { id, read } => self.feed_read(id, read, out, events),
             StoreDone::Weighed { weight } => {

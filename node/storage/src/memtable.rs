@@ -187,6 +187,11 @@ impl Memtable {
         self.entries.put_in_order(bounds);
     }
 
+    /// Does the same for all keys of a partition.
+    pub(crate) fn prepare_partition(&mut self, partition: Partition) {
+        self.entries.put_partition_in_order(partition);
+    }
+
     /// Returns whether there is any entry of `partition`.
     pub(crate) fn has(&self, partition: Partition) -> bool {
         self.entries.has(partition)

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::object::Digest;
-use shoal_protocol::peer::ExaminedRow;
+use shoal_protocol::peer::ExaminedRun;
 
 use crate::effect::ScanId;
 use crate::key::RowKey;
@@ -67,26 +67,10 @@ pub struct ScannedRow {
     /// Canonical bytes and the lsn of the newest delta. For a damaged row, only the deltas flushed
     /// since. The bytes are empty if the row was examined without them.
     pub object: Option<(Bytes, Lsn)>,
-    /// The result of the request's `Examination`, unless that leaves the row to the store.
-    pub examined: Option<ExaminedRow>,
+    /// The result of an `ExamineRequest`, unless that leaves the row to the store.
+    pub examined: Option<ExaminedRun>,
     /// Whether the row is unreadable, or replaced an unreadable one.
     pub damaged: bool,
-}
-
-impl ScannedRow {
-    /// Returns the length of the object, also if it was not unpacked.
-    pub(crate) fn object_bytes(&self) -> usize {
-        match (&self.examined, &self.object) {
-            (Some(examined), _) => examined.outline.bytes,
-            (None, Some((object, _))) => object.len(),
-            (None, None) => 0,
-        }
-    }
-
-    /// Returns whether the row was examined without its object.
-    pub(crate) fn lacks_object(&self) -> bool {
-        self.examined.is_some() && self.object.as_ref().is_some_and(|(object, _)| object.is_empty())
-    }
 }
 
 /// Part of a partition's change feed: rows in the order of their last change.

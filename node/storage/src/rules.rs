@@ -36,6 +36,10 @@ pub enum StorageRule {
     SplitsAreChecked,
     /// A replica names no keys before it has built the index for their partition.
     IndexesAreBuilt,
+    /// A scan takes the stored sum of a range only if no memtable has a key in it.
+    SumsOmitNoDeltas,
+    /// An interleaved section serves only when it is built.
+    InterleavedSectionsAreBuilt,
     /// A range in quarantine equals nothing, and proves no absence.
     QuarantineEqualsNothing,
     /// Sweeps list the rows with an intent or an open record.

@@ -119,7 +119,7 @@ pub use author::{AuthorError, floors_known};
 pub use bind::{BindError, Mint, bind, bind_read, bind_seen, bind_with_totals, own_total};
 pub use codec::DEPTH_MAX;
 pub use codec::skim::Skim;
-pub(crate) use codec::skim::Skimmed;
+pub(crate) use codec::skim::{PlainField, Skimmed};
 pub use counter::Totals;
 pub use digest::{Digest, DigestKey};
 pub use element::Element;

@@ -10,6 +10,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::summary::{Detail, ExamineNamed, NamedRow};
 use crate::address::is_within;
 use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX};
 use crate::codec;
@@ -193,6 +194,8 @@ pub struct PeerLookup {
     pub below: bool,
     /// Sorts the page by collection and key, instead of by term.
     pub by_key: Option<ByKey>,
+    /// Asks for the rows of the entries, too. The page then ends with the last row that was read.
+    pub rows: Option<ExamineNamed>,
 }
 
 /// The parts of one index that a lookup reads.
@@ -245,20 +248,24 @@ impl PeerLookup {
         self.indexes.iter().flat_map(|index| &index.ranges)
     }
 
-    /// Returns the memory of the ranges.
+    /// Returns the memory of the ranges and of the query.
     #[must_use]
     pub fn query_bytes(&self) -> usize {
         let bounds = self.ranges().flat_map(|range| range.to.iter().chain([&range.from]));
         let rest = self.ranges().map(|range| size_of::<LookupRange>() + range.prefix.len());
-        bounds.map(IndexEntry::bytes_count).chain(rest).sum()
+        let query = self.rows.iter().map(|rows| rows.summarize.query_bytes());
+        bounds.map(IndexEntry::bytes_count).chain(rest).chain(query).sum()
     }
 
-    /// Returns the most bytes that the entries of the page can have, without its wild rows. Only
-    /// several terms of nearly the largest size in each entry can exceed that.
+    /// Returns about the most bytes that the page can have, without its wild rows. Only several
+    /// terms of nearly the largest size in each entry can exceed that.
     #[must_use]
-    pub fn entries_bytes_max(&self) -> usize {
+    pub fn response_bytes_max(&self) -> usize {
         let entry_bytes = TERM_KEY_BYTES_MAX + COLLECTION_BYTES_MAX + KEY_BYTES_MAX;
-        (self.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize * entry_bytes).min(LOOKUP_BYTES_MAX)
+        let entries_count = self.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize;
+        let matches = self.rows.as_ref().filter(|rows| rows.summarize.detail != Detail::Ranges);
+        (entries_count * entry_bytes).min(LOOKUP_BYTES_MAX)
+            + matches.map_or(0, |rows| rows.bytes_max as usize)
     }
 }
 
@@ -300,16 +307,24 @@ pub struct IndexPage {
     pub wild: Option<Vec<(Bytes, Bytes)>>,
     /// The entries that were searched for a page `by_key`; 0 for any other page.
     pub searched_count: u32,
+    /// The rows of the first entries. An entry that lacks its row takes a read of its own.
+    pub rows: Vec<Option<NamedRow>>,
 }
 
 impl IndexPage {
-    /// Returns the bytes of all terms and names.
+    /// Returns the bytes of all terms, names and matches.
     #[must_use]
     pub fn bytes_count(&self) -> usize {
         let entries = self.entries.iter().map(IndexEntry::bytes_count);
-        entries
-            .chain(self.wild.iter().flatten().map(|(collection, key)| collection.len() + key.len()))
-            .sum()
+        let wild = self.wild.iter().flatten().map(|(collection, key)| collection.len() + key.len());
+        entries.chain(wild).chain(self.rows.iter().flatten().map(NamedRow::shown_bytes)).sum()
+    }
+
+    /// Removes the entries, and returns each with its row.
+    pub fn take_entries(&mut self) -> impl Iterator<Item = (IndexEntry, Option<NamedRow>)> + use<> {
+        let mut rows = std::mem::take(&mut self.rows).into_iter();
+        let entries = std::mem::take(&mut self.entries).into_iter();
+        entries.map(move |entry| (entry, rows.next().flatten()))
     }
 }
 

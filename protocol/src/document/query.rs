@@ -9,6 +9,7 @@
 //! wild or summed. The work is linear in the size of the object, for each path.
 
 mod aggregate;
+mod compiled;
 mod encoded;
 mod field;
 mod form;
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 pub use aggregate::{AGGREGATES_MAX, Aggregate, AggregateFunction, SUM_DIGITS_MAX, Subtotals};
 pub(crate) use aggregate::{SUMMAND_DIGITS_MAX, is_summable};
+pub use compiled::CompiledQuery;
 pub use field::{INDEX_TERMS_MAX, IndexTerms};
 pub use form::{QUERY_BYTES_MAX, QueryForm};
 pub use number::Number;
@@ -38,6 +40,7 @@ use crate::index::{COMBINATIONS_MAX, INDEX_PATHS_MAX};
 use crate::object::{Conflict, Object};
 use crate::time::WallTime;
 use field::TermSource;
+use term::{AsTermRef, TermRef};
 
 /// Which objects are wanted, in which order, and what of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -275,14 +278,14 @@ impl Query {
         } else if self.paths().next().is_none() && self.or.is_empty() {
             Some(TermKey::NONE)
         } else {
-            self.locate(TermSource::Shown(&object.view(conflict, wall)))
+            self.compile().locate(TermSource::Shown(&object.view(conflict, wall)))
         }
     }
 
     /// Returns whether a key with this JSON value would be among the results.
     #[must_use]
     pub fn matches_json(&self, json: &[u8]) -> bool {
-        self.locate(TermSource::Json(json)).is_some()
+        self.compile().locate(TermSource::Json(json)).is_some()
     }
 
     /// Returns how often `position`, `project` and `totals` go through an object: once for each
@@ -296,11 +299,7 @@ impl Query {
     }
 
     fn outer(&self) -> Conjunction<'_> {
-        Conjunction {
-            conditions: &self.conditions,
-            order: self.order_path(),
-            reverse: self.reverse,
-        }
+        Conjunction { conditions: &self.conditions, order: self.order_path() }
     }
 
     /// Returns each path outside of `or` once.
@@ -310,13 +309,6 @@ impl Query {
 
     fn tests<'a>(&'a self, path: &'a FieldPath) -> impl Iterator<Item = &'a Test> {
         Conjunction::of(&self.conditions).tests(path)
-    }
-
-    fn locate(&self, source: TermSource<'_>) -> Option<TermKey> {
-        let position = self.outer().locate(source)?;
-        let has_branch =
-            self.or.iter().any(|branch| Conjunction::of(branch).locate(source).is_some());
-        (has_branch || self.or.is_empty()).then_some(position)
     }
 }
 
@@ -339,12 +331,11 @@ fn check_conditions(place: &str, conditions: &[Predicate]) -> Result<(), QueryEr
 struct Conjunction<'a> {
     conditions: &'a [Predicate],
     order: Option<&'a FieldPath>,
-    reverse: bool,
 }
 
 impl<'a> Conjunction<'a> {
     const fn of(conditions: &'a [Predicate]) -> Self {
-        Self { conditions, order: None, reverse: false }
+        Self { conditions, order: None }
     }
 
     /// Returns each path once.
@@ -359,47 +350,16 @@ impl<'a> Conjunction<'a> {
     fn tests(self, path: &'a FieldPath) -> impl Iterator<Item = &'a Test> {
         self.conditions.iter().filter(move |each| each.path == *path).map(|each| &each.test)
     }
-
-    fn locate(self, source: TermSource<'_>) -> Option<TermKey> {
-        let mut position = TermKey::NONE;
-        for path in self.paths() {
-            // A field can have several terms. Find the first one, in the order of the results, that
-            // meets all comparisons. The other tests concern the field as a whole.
-            let tests: Vec<&Test> = self.tests(path).collect();
-            let mut first = None::<Term>;
-            let mut is_excluded = false;
-            let mut missing: BTreeSet<&Term> =
-                tests.iter().flat_map(|test| test.required_terms()).collect();
-            let exists = source.each_term(path, &mut |term| {
-                missing.remove(&term);
-                is_excluded |=
-                    tests.iter().any(|test| matches!(test, Test::Ne(other) if *other == term));
-                let is_earlier = first.as_ref().is_none_or(|first| (term < *first) != self.reverse);
-                if is_earlier && tests.iter().all(|test| test.admits(&term)) {
-                    first = Some(term);
-                }
-            });
-
-            let lacks_term = first.is_none() && tests.iter().any(|test| test.is_comparison());
-            let is_unmet = is_excluded || lacks_term || !missing.is_empty();
-            if is_unmet || tests.contains(&&Test::Exists(!exists)) {
-                return None;
-            }
-            if self.order == Some(path) {
-                position = first?.key();
-            }
-        }
-        Some(position)
-    }
 }
 
 impl Test {
     /// Returns whether a key meets this test, as a text.
     #[must_use]
     pub fn admits_key(&self, key: &[u8]) -> bool {
-        let term = Term::Text(String::from_utf8_lossy(key).into_owned());
-        let has_all = self.required_terms().all(|required| *required == term);
-        has_all && self.admits(&term) && *self != Self::Exists(false) && *self != Self::Ne(term)
+        let text = String::from_utf8_lossy(key);
+        let term = TermRef::Text(&text);
+        let has_all = self.required_terms().all(|required| required.as_term_ref() == term);
+        has_all && self.admits(term) && !self.excludes(term) && *self != Self::Exists(false)
     }
 
     /// Returns the operand of `in` or `all`.
@@ -414,18 +374,23 @@ impl Test {
     }
 
     /// Returns whether a term meets this test, if it is a comparison. The others admit every term.
-    fn admits(&self, term: &Term) -> bool {
+    fn admits(&self, term: TermRef<'_>) -> bool {
         match self {
-            Self::Eq(other) => term == other,
-            Self::Lt(bound) => term.tag() == bound.tag() && term < bound,
-            Self::Le(bound) => term.tag() == bound.tag() && term <= bound,
-            Self::Gt(bound) => term.tag() == bound.tag() && term > bound,
-            Self::Ge(bound) => term.tag() == bound.tag() && term >= bound,
-            Self::Prefix(prefix) => matches!(term, Term::Text(text) if text.starts_with(prefix)),
-            Self::In(choices) => choices.contains(term),
-            Self::Contains(part) => matches!(term, Term::Text(text) if text.contains(part)),
+            Self::Eq(other) => term == other.as_term_ref(),
+            Self::Lt(bound) => term.tag() == bound.tag() && term < bound.as_term_ref(),
+            Self::Le(bound) => term.tag() == bound.tag() && term <= bound.as_term_ref(),
+            Self::Gt(bound) => term.tag() == bound.tag() && term > bound.as_term_ref(),
+            Self::Ge(bound) => term.tag() == bound.tag() && term >= bound.as_term_ref(),
+            Self::Prefix(prefix) => matches!(term, TermRef::Text(text) if text.starts_with(prefix)),
+            Self::In(choices) => choices.contains::<dyn AsTermRef>(&term),
+            Self::Contains(part) => matches!(term, TermRef::Text(text) if text.contains(part)),
             Self::Ne(_) | Self::All(_) | Self::Exists(_) => true,
         }
+    }
+
+    /// Returns whether a field fails this test as soon as it has this term.
+    fn excludes(&self, term: TermRef<'_>) -> bool {
+        matches!(self, Self::Ne(other) if other.as_term_ref() == term)
     }
 
     const fn is_comparison(&self) -> bool {

@@ -1,15 +1,14 @@
 //! What a replica sends in place of its rows: a digest of each row, or of each range of rows with
 //! the matches in it.
 //!
-//! `summarizer` makes these summaries.
+//! `peer::Summarizer` makes these summaries.
 //! Source: docs/design/queries.md#digests-of-ranges.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::conditional::Standing;
-use crate::object::{Conflict, Digest, Object, Versioned};
-use crate::query::{Query, Subtotals};
+use crate::object::{Conflict, Digest};
+use crate::query::Subtotals;
 use crate::time::WallTime;
 
 /// Asks for summaries of rows instead of their objects.
@@ -26,6 +25,27 @@ pub struct Summarize {
     /// The sender's time. It decides what has expired, so that a replica with a fast clock hides
     /// nothing.
     pub wall: WallTime,
+    /// The partitions, in ascending order, whose matches another replica finds. Their rows get only
+    /// digests.
+    pub confirmed: Vec<u16>,
+}
+
+/// Asks for the rows of some keys: a `NamedRow` for each, as far as these limits allow.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExamineNamed {
+    /// With `Detail::Ranges`, the rows have only their digests.
+    pub summarize: Summarize,
+    /// Approximate limit for the objects that the replica reads. It reads at least one.
+    pub bytes_max: u32,
+}
+
+/// What a replica has at a key that an index or a request has named.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedRow {
+    /// Equal for equal objects.
+    pub digest: Digest,
+    /// The row as a run of its own; `None` unless its match was requested.
+    pub run: Option<RowRun>,
 }
 
 /// The kinds of summaries.
@@ -41,6 +61,9 @@ pub enum Detail {
         query: Bytes,
         /// As in `RowFilter`.
         values: bool,
+        /// Whether a run may have several matches, as `FoundRow::Counted`. A page cannot end among
+        /// these.
+        counts: bool,
     },
 }
 
@@ -67,10 +90,11 @@ pub struct RangeSummary {
     pub runs: Option<Vec<(Bytes, Bytes, RowRun)>>,
 }
 
-/// Consecutive rows of which only the last one can match.
+/// Consecutive rows of which only the last one can match, unless matches are only counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowRun {
-    /// Rows that are deleted or have expired.
+    /// Rows that are deleted or have expired, except for the ranges of such rows that the replica
+    /// has skipped.
     pub deleted_count: u32,
     /// Other rows that do not match.
     pub filtered_count: u32,
@@ -78,7 +102,7 @@ pub struct RowRun {
     pub bytes: u32,
     /// The part of `bytes` that the deleted rows have.
     pub deleted_bytes: u32,
-    /// The last row, unless it is counted above.
+    /// The rows that are not counted above.
     pub found: Option<FoundRow>,
 }
 
@@ -89,6 +113,8 @@ pub enum FoundRow {
     Match(RowMatch),
     /// It must be read, because it is large, or because its proposer decides.
     Read,
+    /// So many rows of the run match, and have these aggregates.
+    Counted(u32, Subtotals),
 }
 
 /// What a query needs of a matching row.
@@ -100,84 +126,6 @@ pub struct RowMatch {
     pub object: Bytes,
     /// Its part of the aggregates.
     pub totals: Subtotals,
-}
-
-/// A query as replicas and coordinators apply it to one row.
-#[derive(Clone, Copy, Debug)]
-pub struct RowFilter<'a> {
-    /// Without conditions on the key.
-    pub query: &'a Query,
-    /// Whether a match has the object, or its selected fields.
-    pub values: bool,
-    /// The keyspace's setting.
-    pub conflict: Conflict,
-    /// Decides what has expired.
-    pub wall: WallTime,
-}
-
-/// Why a row is not in a result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mismatch {
-    /// It is deleted, has expired, or cannot be decoded.
-    Deleted,
-    /// It fails a condition, or lacks the order field.
-    Filtered,
-}
-
-impl RowFilter<'_> {
-    /// Checks canonical bytes, and adds the work to `weight`, in bytes.
-    ///
-    /// # Errors
-    /// The row is not in the result.
-    pub fn check(self, object: &Bytes, weight: &mut usize) -> Result<RowMatch, Mismatch> {
-        let Self { query, values, conflict, wall } = self;
-        if Object::is_absent_in(object, conflict, wall).unwrap_or(true) {
-            return Err(Mismatch::Deleted);
-        }
-        let mut found = RowMatch::default();
-        if query.reads_fields() {
-            found.term =
-                query.position_in(object, conflict, wall, weight).ok_or(Mismatch::Filtered)?.0;
-            found.totals = query.totals(object, conflict, wall);
-            *weight += found.bytes_count();
-        }
-        if values && query.select.is_empty() {
-            found.object = object.clone();
-        } else if values {
-            found.object = query.project(object, conflict, wall).ok_or(Mismatch::Deleted)?.into();
-            *weight += found.object.len();
-        }
-        Ok(found)
-    }
-
-    /// Does the same for a row of a consistent keyspace; `None` if its proposer must decide. The
-    /// result counts only if a majority has these bytes.
-    #[must_use]
-    pub fn check_vote(
-        self,
-        object: &Bytes,
-        weight: &mut usize,
-    ) -> Option<Result<RowMatch, Mismatch>> {
-        *weight += object.len();
-        let state = voted_state(object, self.wall)?;
-        let is_whole = self.values && self.query.select.is_empty();
-        let shown = |found| {
-            if is_whole { RowMatch { object: state.shown().encode(), ..found } } else { found }
-        };
-        Some(self.check(object, weight).map(shown))
-    }
-}
-
-/// Returns the state in a row, if its replica stands for it, and a read would show it as it is.
-pub(super) fn voted_state(object: &Bytes, wall: WallTime) -> Option<Versioned> {
-    let object = Object::decode_shared(object)
-        .ok()
-        .filter(|object| Standing::of(object.context()).is_vote())?;
-    Versioned::of(&object).filter(|Versioned { ledger, .. }| {
-        ledger.intent.is_none()
-            && ledger.lease.is_none()
-            && ledger.expires_at.is_none_or(|end| wall < end)
-    })
 }
 
 impl RangeSummary {
@@ -198,15 +146,38 @@ impl RowRun {
     /// Returns the number of all rows.
     #[must_use]
     pub fn rows_count(&self) -> usize {
-        self.deleted_count as usize
-            + self.filtered_count as usize
-            + usize::from(self.found.is_some())
+        let found_count = match &self.found {
+            None => 0,
+            Some(FoundRow::Match(_) | FoundRow::Read) => 1,
+            Some(FoundRow::Counted(count, _)) => *count as usize,
+        };
+        self.deleted_count as usize + self.filtered_count as usize + found_count
     }
 
+    /// Returns the size of the matches.
+    #[must_use]
+    pub fn shown_bytes(&self) -> usize {
+        match &self.found {
+            None | Some(FoundRow::Read) => 0,
+            Some(FoundRow::Match(found)) => found.bytes_count(),
+            Some(FoundRow::Counted(_, totals)) => totals.bytes_count(),
+        }
+    }
+}
+
+impl NamedRow {
     /// Returns the size of the match, if there is one.
     #[must_use]
     pub fn shown_bytes(&self) -> usize {
-        if let Some(FoundRow::Match(found)) = &self.found { found.bytes_count() } else { 0 }
+        self.run.as_ref().map_or(0, RowRun::shown_bytes)
+    }
+}
+
+impl Summarize {
+    /// Returns the bytes of the encoded query.
+    #[must_use]
+    pub const fn query_bytes(&self) -> usize {
+        if let Detail::Matches { query, .. } = &self.detail { query.len() } else { 0 }
     }
 }
 

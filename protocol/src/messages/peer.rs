@@ -6,11 +6,11 @@
 //! Invariant: a response never shows or confirms anything that is not synced at the responding
 //! replica (docs/design/storage.md#the-visible-object).
 
+mod filter;
 mod refusal;
 mod scan;
 mod stream;
 mod summarizer;
-mod summary;
 
 use std::time::Duration;
 
@@ -23,6 +23,9 @@ use crate::causality::Context;
 use crate::client::MemberStatus;
 use crate::client::{OfflineTerms, QuorumMode};
 use crate::conditional::{Outcome, Proposal, VoteRequest, Voted};
+pub use crate::document::summary::{
+    Detail, ExamineNamed, FoundRow, NamedRow, RangeSummary, RowMatch, RowRun, RowSummary, Summarize,
+};
 use crate::healing::RepairReport;
 use crate::id::{
     Actor, ClusterId, KeyspaceId, LayoutId, Lsn, MetadataId, NodeId, Partition, ReplicationClass,
@@ -39,14 +42,12 @@ use crate::time::{Day, Hlc, WallTime};
 use crate::transaction::StepResult;
 use crate::watch::{WatchRequest, WatchResponse};
 
+pub use filter::{Mismatch, RowFilter};
 pub use refusal::Refusal;
 pub use scan::{ListRequest, PeerScan};
 pub use stream::LinkStream;
 pub use summarizer::{
-    ExaminedRow, PageRow, RowOutline, RowPresence, SUMMARY_WEIGHT_MAX, Summarizer,
-};
-pub use summary::{
-    Detail, FoundRow, Mismatch, RangeSummary, RowFilter, RowMatch, RowRun, RowSummary, Summarize,
+    ExaminedRun, PageRun, RowOutline, RowPlacing, RowPresence, SUMMARY_WEIGHT_MAX, Summarizer,
 };
 
 /// The first frame in each direction between two nodes.
@@ -155,7 +156,7 @@ pub enum ReplicaRequest {
         #[serde(default)]
         footprint: Option<Footprint>,
     },
-    /// Read rows of one partition in order. Response: `Rows`, `Summaries` or `Ranges`. Only synced
+    /// Read rows in order. Response: `Rows`, `Summaries` or `Ranges`. Only synced
     /// data is returned, including vacant objects.
     Scan(Box<PeerScan>),
     /// Check a session's delta (type and limits), then apply it. Response: `Validated` as soon as
@@ -368,8 +369,8 @@ impl ReplicaRequest {
         }
     }
 
-    /// Returns the partition, if the keyspace has this replication class. A scan names its
-    /// partition itself. For a lookup it is the first one, and for a batch it means nothing.
+    /// Returns the partition, if the keyspace has this replication class. For a scan or a
+    /// lookup it is the first one that it names, and for a batch it means nothing.
     #[must_use]
     pub fn partition(&self, class: ReplicationClass) -> Partition {
         match self {

@@ -40,8 +40,14 @@ pub(crate) fn check_skim(
 /// Reads any bytes in all ways, and compares the results if the bytes are an object.
 fn check(bytes: &Bytes, conflict: Conflict, wall: WallTime) -> Result<(), TestCaseError> {
     let results = QUERIES.each_ref().map(|query| {
-        let position = query.position_in(bytes, conflict, wall, &mut 0);
-        (position, query.project(bytes, conflict, wall), query.totals(bytes, conflict, wall))
+        let position = query.compile().position_in(bytes, conflict, wall, &mut 0);
+        let totals = query.totals(bytes, conflict, wall);
+        let fields = query.project(bytes, conflict, wall);
+        if Object::is_absent_in(bytes, conflict, wall) == Ok(false) {
+            (position, fields, totals)
+        } else {
+            (None, fields, Default::default())
+        }
     });
     let Ok(object) = Object::decode(bytes) else {
         _ = Object::has_siblings_in(bytes);
@@ -173,7 +179,6 @@ fn further_plain_fields_take_no_allocations() {
         // The first clone of a buffer can allocate.
         let _shared = bytes.clone();
         let used = allocation_counter::measure(|| {
-            assert!(query.position_in(&bytes, conflict, wall, &mut 0).is_some());
             assert_eq!(query.project(&bytes, conflict, wall).unwrap(), r#"{"z":1}"#);
             assert!(Document::of_skim(&Skim::of(&bytes, conflict, wall).unwrap()).is_some());
             assert_eq!(Object::has_siblings_in(&bytes), Ok(false));
@@ -194,3 +199,19 @@ static QUERIES: LazyLock<[Query; 6]> = LazyLock::new(|| {
     ]
     .map(query)
 });
+
+#[test]
+fn conditions_on_plain_fields_take_no_allocations() {
+    let json = r#"{"city":"Turin","n":-12.5e3,"tags":["a","b"],"who":{"age":36,"name":"Ada"}}"#;
+    let whole = Operation::Put { value: Value::json(json) };
+    let conditions = r#"{"where":{"city":{"in":["Rome","Turin"]},"gone":{"exists":false},
+        "tags":"b","who.name":{"ne":"Bob"},"or":[{"who.age":35},{"n":{"lt":0}}]}}"#;
+    let query = query(conditions).compile();
+    for bytes in [written(whole_write(json).unwrap()), written(whole)] {
+        let _shared = bytes.clone();
+        let used = allocation_counter::measure(|| {
+            assert!(query.position_in(&bytes, Conflict::Lww, WallTime(0), &mut 0).is_some());
+        });
+        assert_eq!(used.count_total, 0);
+    }
+}

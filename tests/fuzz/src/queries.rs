@@ -64,7 +64,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
 fn find(query: &Query, object: &Object, document: &[u8]) {
     assert_eq!(message(&codec::encode(query)).as_ref(), Some(query));
     let position = query.position(object, Conflict::Lww, NOW);
-    assert_eq!(query.position_in(&object.encode(), Conflict::Lww, NOW, &mut 0), position);
+    if !object.is_absent(Conflict::Lww, NOW) {
+        let encoded = query.compile().position_in(&object.encode(), Conflict::Lww, NOW, &mut 0);
+        assert_eq!(encoded, position);
+    }
     let printed = QueryForm::parse(&query.to_json()).expect("a printed query is valid").query;
     assert_eq!(
         printed.position(object, Conflict::Lww, NOW),

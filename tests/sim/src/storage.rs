@@ -163,6 +163,7 @@ impl Rig {
             to: None,
             summarize: None,
             subtree: None,
+            further: Vec::new(),
         };
         let wanted = self.store.scan(&scan, &mut self.out);
         self.settle();
@@ -191,6 +192,7 @@ impl Rig {
                 entries_max: 1,
                 below: false,
                 by_key: None,
+                rows: None,
             };
             self.store.look_up(&lookup, &mut self.out).unwrap();
             self.settle();

@@ -105,6 +105,12 @@ impl Rig {
                         ScannedRows { id, rows, suspect: None, finished: true, weight: 0, at };
                     self.stored(StoreDone::Scanned(nothing));
                 }
+                Effect::Store(StoreEffect::Reads(ReadEffect::Examine(request))) => {
+                    let (id, rows, at) = (request.id, Vec::new(), RowsAt::default());
+                    let nothing =
+                        ScannedRows { id, rows, suspect: None, finished: true, weight: 0, at };
+                    self.stored(StoreDone::Examined(nothing, shoal_storage::Fanout::default()));
+                }
                 Effect::Store(StoreEffect::Reads(ReadEffect::Partitions)) => {
                     self.stored(StoreDone::Repair(RepairEvent::Partitions {
                         partitions: BTreeMap::new(),

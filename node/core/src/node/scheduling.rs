@@ -181,7 +181,8 @@ impl Node {
                 CallId { owner: Owner::Reports, number } => self.reports.tenant_of(number),
                 CallId { owner, .. } => (owner == Owner::Repair).then_some(Tenant::BACKGROUND),
             }
-        } else if let Input::Stored(StoreDone::Scanned(read)) = input {
+        } else if let Input::Stored(StoreDone::Scanned(read) | StoreDone::Examined(read, _)) = input
+        {
             Some(self.replica.scanner(read.id))
         } else {
             matches!(input, Input::Stored(StoreDone::Repair(_))).then_some(Tenant::BACKGROUND)
@@ -198,7 +199,9 @@ impl Node {
         } else if let Input::Stored(done) = input {
             // Flushes wait for a page that is read for the second time.
             let store = self.replica.store();
-            (matches!(done, StoreDone::Scanned(_)) && !store.repeats_a_page()).then_some(0)
+            (matches!(done, StoreDone::Scanned(_) | StoreDone::Examined(..))
+                && !store.repeats_a_page())
+            .then_some(0)
         } else if let Input::ClientCall { .. } = input {
             // So many places that `CLIENT_CALLS_MAX` such requests fill the queue.
             Some(self.config.limits.replica_requests_max.div_ceil(CLIENT_CALLS_MAX))

@@ -245,7 +245,7 @@ impl Node {
         let owns_all = requested_partitions(partition, request)
             .all(|each| rings.is_owner(self.config.node, each));
         let skips_check = Rule::EachPartitionHasQuorum.is_broken()
-            && matches!(request, ReplicaRequest::Lookup(_));
+            && matches!(request, ReplicaRequest::Lookup(_) | ReplicaRequest::Scan(_));
         if owns_all || skips_check { Ok(()) } else { Err(Refusal::NotReplica) }
     }
 
@@ -280,14 +280,16 @@ impl Node {
     }
 }
 
-/// Returns the partitions that a request concerns. That is only `first`, except for an index
-/// lookup, which can cover several.
+/// Returns the partitions that a request concerns. That is only `first`, except for a scan or an
+/// index lookup, which can cover several.
 fn requested_partitions(
     first: Partition,
     request: &ReplicaRequest,
 ) -> impl Iterator<Item = Partition> {
     let further: &[u16] = if let ReplicaRequest::Lookup(lookup) = request {
         lookup.partitions.get(1..).unwrap_or_default()
+    } else if let ReplicaRequest::Scan(scan) = request {
+        &scan.further
     } else {
         &[]
     };

@@ -344,7 +344,7 @@ fn weight(request: &ReplicaRequest) -> usize {
         ReplicaRequest::ChangedKeys(request) => usize::from(request.reads_keys()) * FEED_KEYS_BYTES,
         // This leaves out the keys of rows with too many values to be indexed. They are rare, and
         // the replica's link queue charges and limits them.
-        ReplicaRequest::Lookup(lookup) => lookup.entries_bytes_max() + lookup.query_bytes(),
+        ReplicaRequest::Lookup(lookup) => lookup.response_bytes_max() + lookup.query_bytes(),
         ReplicaRequest::Watch(WatchRequest::Show { bytes_max, .. })
         | ReplicaRequest::Get { bytes_max, .. } => {
             bytes_max.map_or(SHARE_BYTES, |bytes| bytes as usize)
@@ -571,6 +571,7 @@ mod tests {
             entries_max: 2,
             below: false,
             by_key: None,
+            rows: None,
         };
         assert_eq!(
             Sender::new().send(HOG, 15 * 256, &ReplicaRequest::Lookup(Box::new(lookup))),

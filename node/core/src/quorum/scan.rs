@@ -3,11 +3,11 @@
 //! A page is a quorum read of many rows at once: it merges sorted streams from R replicas.
 //!
 //! 1. `selection` checks the request, and `plan` lists the ways to answer it, such as by an index.
-//! 2. A plan has sorted `lists`: the rows of a partition, or the entries of an index. Each list is
+//! 2. A plan has sorted `lists`: the rows of some partitions, or the entries of an index. Each list is
 //!    read from R replicas (`feeds`), and the `walk` merges all lists.
 //! 3. Replicas first send digests of `ranges` of rows. Where those are equal, the matches that one
 //!    replica has found are the result. Elsewhere `copies` decides on each row from what the
-//!    replicas have sent.
+//!    replicas have sent. The entries of an index come with a digest each.
 //! 4. If that does not suffice, the key gets an ordinary quorum read (`reads`).
 //! 5. Matching rows are sorted into `results`.
 //!
@@ -20,7 +20,7 @@
 //!
 //! Invariants:
 //! - Each row of a page is as fresh as a read of its key, but the page is not a snapshot.
-//! - An index only names keys, and a quorum read decides. Each replica indexes its own copy, so an
+//! - An index only names keys, and a quorum's row decides. Each replica indexes its own copy, so an
 //!   entry can be out of date.
 //! - The cursor skips a row only if it is too large, and the page says so.
 //! - A page's cursor lies beyond that of its request.
@@ -28,6 +28,7 @@
 //! Source: docs/design/queries.md.
 
 mod copies;
+mod density;
 mod feeds;
 mod keys;
 mod lists;
@@ -47,17 +48,18 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::index::{IndexStage, WILD_COUNT_MAX};
-use shoal_protocol::peer::{FoundRow, PeerResponse, RowRun};
+use shoal_protocol::peer::{FoundRow, PeerResponse, RowMatch, RowRun};
 use shoal_protocol::query::Query;
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::invariants::Violation;
 
 use self::copies::{Examiner, PageWork, RowCopies, Verdict};
+use self::density::{Density, PageCounts};
 use self::plan::QueryPlan;
 use self::reads::{Candidate, ReadRow, Reads};
-use self::results::Results;
+use self::results::{Matches, Results};
 use self::selection::{IndexObstacle, Position, Selection};
-use self::walk::{ListWalk, Next};
+use self::walk::{ListWalk, Next, Wanted};
 use super::{ClusterView, OpContext, Step};
 use crate::rules::Rule;
 
@@ -68,6 +70,7 @@ pub(crate) struct ScanPages {
     /// The plans to try if that of `walk` fails.
     next_plans: VecDeque<QueryPlan>,
     walk: ListWalk,
+    density: Density,
     reads: Reads,
     results: Results,
     work: PageWork,
@@ -132,6 +135,7 @@ impl ScanPages {
         plans.push_back(QueryPlan::by_rows(&selection));
         let first = plans.pop_front().expect("a plan was just added");
         Self {
+            density: Density::of(&selection, &first),
             walk: ListWalk::new(cluster, first),
             selection,
             next_plans: plans,
@@ -157,7 +161,8 @@ impl ScanPages {
     ) -> Step {
         // A wild row can belong anywhere in the result, so it is read before the walk goes on.
         for position in self.walk.on_response(cx, &self.selection, id, response) {
-            if self.selection.selects(&position) && self.reads.is_new(&position) {
+            let is_open = self.selection.selects(&position) && !self.density.has_scanned(&position);
+            if is_open && self.reads.is_new(&position) {
                 self.reads.push(Candidate {
                     position,
                     before: self.walk.passed().cloned(),
@@ -333,7 +338,22 @@ impl ScanPages {
                 return wait;
             }
 
-            let wanted = self.wanted_count();
+            let counts = PageCounts {
+                taken_count: self.walk.taken_count(),
+                matches_count: self.results.len(),
+            };
+            self.density.steer(
+                &self.selection,
+                &mut self.walk,
+                counts,
+                self.reads.wild_count() > 0,
+            );
+
+            let wanted = Wanted {
+                rows_count: self.wanted_count().min(self.density.rows_max()),
+                matches_max: (self.selection.scan.limit as usize)
+                    .saturating_sub(self.results.len()),
+            };
             match self.walk.next(cx, &self.selection, wanted) {
                 Next::Row(copies) => self.take(cx, copies),
                 Next::Run { position, before, run } => self.take_run(cx, position, before, run),
@@ -392,7 +412,10 @@ impl ScanPages {
         let decided =
             self.walk.taken_count().saturating_sub(self.reads.len()).max(self.work.rows_count);
         let passed_over = decided - self.results.len();
-        (self.selection.scan.limit as usize - self.results.len()).max(2 * passed_over).max(1)
+        (self.selection.scan.limit as usize)
+            .saturating_sub(self.results.len())
+            .max(2 * passed_over)
+            .max(1)
     }
 
     fn reads_max(&self, bytes_max: usize) -> usize {
@@ -404,7 +427,7 @@ impl ScanPages {
     }
 
     /// Decides on the next row of the walk, or queues its read.
-    fn take(&mut self, cx: &mut OpContext<'_>, copies: RowCopies) {
+    fn take(&mut self, cx: &mut OpContext<'_>, mut copies: RowCopies) {
         // An index can name a key many times. One read puts it at its own position.
         if self.walk.plan.has_index()
             && !self.reads.is_new(&copies.position)
@@ -412,6 +435,13 @@ impl ScanPages {
         {
             return;
         }
+        if let Some(run) = copies.take_agreed_run() {
+            if self.walk.plan.is_ordered || run.deleted_count == 0 {
+                self.work.read_bytes += run.bytes as usize;
+            }
+            return self.take_run(cx, copies.position, copies.before, run);
+        }
+
         let stored_bytes = copies.stored_bytes();
         let verdict = self.examiner(cx).copies(&copies);
         if let Verdict::Read(shown) = verdict {
@@ -438,6 +468,11 @@ impl ScanPages {
 
         match run.found {
             None => {}
+            Some(FoundRow::Counted(count, totals)) => {
+                self.work.rows_count += count as usize;
+                let found = RowMatch { totals, ..RowMatch::default() };
+                self.add_matches(cx, position, Matches { found, count: count as usize });
+            }
             Some(_) if !self.selection.selects(&position) => self.record(cx, Verdict::Filtered, 0),
             Some(FoundRow::Match(found)) => {
                 let verdict = self.examiner(cx).locate(position, found);
@@ -456,14 +491,8 @@ impl ScanPages {
     fn record(&mut self, cx: &mut OpContext<'_>, verdict: Verdict, stored_bytes: usize) {
         self.work.rows_count += 1;
         match verdict {
-            Verdict::Match(position, object) => {
-                cx.noted.live_rows += 1;
-                self.results.insert(
-                    position,
-                    object,
-                    self.selection.scan.limit as usize,
-                    cx.response_bytes_max,
-                );
+            Verdict::Match(position, found) => {
+                self.add_matches(cx, position, Matches { found, count: 1 })
             }
             Verdict::TooLarge(position) => {
                 self.results.leave_out(position, self.walk.plan.is_ordered)
@@ -475,6 +504,12 @@ impl ScanPages {
             Verdict::Filtered => cx.noted.filtered_rows += 1,
             Verdict::Read(_) => {}
         }
+    }
+
+    fn add_matches(&mut self, cx: &mut OpContext<'_>, position: Position, matches: Matches) {
+        cx.noted.live_rows += matches.count as u64;
+        let limit = self.selection.scan.limit as usize;
+        self.results.insert(position, matches, limit, cx.response_bytes_max);
     }
 
     /// Begins the page again with the next plan.
@@ -498,6 +533,7 @@ impl ScanPages {
         let Some(plan) = self.next_plans.pop_front() else {
             return self.fail(cx, self.selection.needs_index(cx.cluster, self.obstacle));
         };
+        self.density = Density::of(&self.selection, &plan);
         self.walk = ListWalk::new(cx.cluster, plan);
         self.reads.clear();
         self.results = Results::default();
@@ -526,7 +562,7 @@ impl ScanPages {
             horizon: if complete { cx.cluster.calendar.horizon } else { Day::NONE },
             examined: u32::try_from(self.work.earlier_rows_count + self.work.rows_count)
                 .unwrap_or(u32::MAX),
-            index: self.walk.plan.index_names(),
+            index: self.density.index_plan().unwrap_or(&self.walk.plan).index_names(),
             ..page
         })))
     }

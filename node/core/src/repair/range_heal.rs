@@ -88,6 +88,7 @@ impl RangeHeal {
             to: None,
             summarize: None,
             subtree: None,
+            further: Vec::new(),
         });
         if self.scan != scan {
             self.scan.clone_from(&scan);

@@ -9,7 +9,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::arena::RowNames;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::Tenant;
-use shoal_protocol::peer::{PageRow, PeerResponse, PeerScan, Refusal, Summarizer};
+use shoal_protocol::peer::{PageRun, PeerResponse, PeerScan, Refusal, Summarizer};
 use shoal_storage::{ScanPage, ScanRow};
 
 use super::serving::RequestContext;
@@ -36,12 +36,18 @@ impl<T: Clone> Replica<T> {
                     Err(refusal) => return cx.out.push(refuse(cx.from, refusal)),
                 }
             }
+            // A plain scan reads one partition.
+            _ if !scan.further.is_empty() => {
+                return cx.out.push(refuse(cx.from, Refusal::NotSynced));
+            }
             _ => None,
         };
         let id = match summarizer.clone() {
             Some(summarizer) => self.store.examine(scan, summarizer, &mut self.store_effects),
             None => self.store.scan(scan, &mut self.store_effects),
         };
+
+        self.charge(cx.tenant, scan.further.len() * PARTITION_BYTES);
 
         let request = scan.clone();
         self.scans
@@ -62,18 +68,18 @@ pub(super) fn response(
         return losses::keys(&page);
     }
     let Some(summarizer) = summarizer else { return rows(page) };
-    let page = match servable(page) {
+    let mut page = match servable(page) {
         Ok(page) => page,
         Err(response) => return *response,
     };
 
-    let mut rows = Vec::with_capacity(page.rows.len());
-    for ScanRow { key, object, examined, .. } in &page.rows {
+    let mut runs = Vec::with_capacity(page.rows.len());
+    for ScanRow { key, object, examined, .. } in &mut page.rows {
         let (collection, key) = key.names();
-        let examined = examined.as_ref().expect("a scan with a summarizer examines each row");
-        rows.push(PageRow { collection, key, object, examined });
+        let examined = examined.take().expect("a scan with a summarizer examines each row");
+        runs.push(PageRun { collection, key, object, examined });
     }
-    summarizer.response(request, &rows, page.finished)
+    summarizer.response(request, runs, page.finished)
 }
 
 /// Returns the part of a page that can be served, or else the response that says why there is none.
@@ -112,3 +118,6 @@ pub(super) fn rows(page: ScanPage) -> PeerResponse {
     };
     PeerResponse::Rows { rows: page.rows.into_iter().map(row).collect(), finished: page.finished }
 }
+
+/// Bytes that are charged for the search in each further partition. Guess: those of a large row.
+const PARTITION_BYTES: usize = 2 << 10;

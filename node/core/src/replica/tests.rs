@@ -134,6 +134,7 @@ impl Bench {
             to: None,
             summarize: None,
             subtree: None,
+            further: Vec::new(),
         };
         self.request(tenant, ReplicaRequest::Scan(Box::new(scan)));
     }

@@ -283,7 +283,6 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
                     reverse: false,
                     rows_max: PAGE_ROWS,
                     bytes_max: PAGE_BYTES,
-                    examination: None,
                 };
                 let page = match in_file(&file, || self.rows.of(partition).scan(&request)) {
                     Err(OpenError::Damaged { .. }) => {

@@ -22,6 +22,7 @@ mod corrupt_keys;
 mod diff;
 mod dropping;
 mod due_rows;
+mod examining;
 mod expiries;
 mod feed;
 mod files;

@@ -395,6 +395,7 @@ impl StorageThread for ReadThread {
                         continue;
                     }
                     ReadEffect::Scan(request) => StoreDone::Scanned(rows.scan(&request)?),
+                    ReadEffect::Examine(request) => rows.examine(&request)?,
                     ReadEffect::Lookup(request) => {
                         StoreDone::LookedUp(Box::new(rows.look_up(*request)?))
                     }

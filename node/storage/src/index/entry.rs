@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::Bytes;
-use shoal_protocol::id::{IndexId, KeyspaceId, Partition};
+use shoal_protocol::id::{IndexId, KeyspaceId, Partition, ReplicationClass};
 use shoal_protocol::index::{IndexEntry, LookupRange};
 use shoal_protocol::object::Object;
 use shoal_protocol::query::{IndexTerms, TermKey, TermRange};
@@ -149,14 +149,26 @@ pub(crate) fn entries_of(
     row: &RowKey,
     object: Option<&Object>,
 ) -> Vec<Vec<u8>> {
+    entries_in(row.partition(), specs, row, object)
+}
+
+/// Does the same for the sections of `partition`, which is that of the row or `INTERLEAVED`.
+pub(crate) fn entries_in(
+    partition: Partition,
+    specs: Option<&IndexSpecs>,
+    row: &RowKey,
+    object: Option<&Object>,
+) -> Vec<Vec<u8>> {
     let Some(specs) = specs else { return Vec::new() };
     let (collection, key) = row.names();
     let mut entries = Vec::new();
     for (&index, spec) in specs.iter().filter(|(_, spec)| spec.covers(&collection)) {
-        let section = Section { partition: row.partition(), keyspace: row.keyspace(), index };
-        let terms = object
-            .map_or(IndexTerms::Wild, |object| IndexTerms::of_fields(object, &spec.paths))
-            .into_keys();
+        let section = Section { partition, keyspace: row.keyspace(), index };
+        let terms = match object {
+            _ if index == KEY_ORDER => vec![TermKey::NONE],
+            Some(object) => IndexTerms::of_fields(object, &spec.paths).into_keys(),
+            None => IndexTerms::Wild.into_keys(),
+        };
         entries
             .extend(terms.iter().map(|term| section.entry(spec.across, &term.0, &collection, key)));
     }
@@ -194,7 +206,13 @@ pub(crate) fn weight(entries: &[Vec<u8>]) -> usize {
     entries.iter().map(|entry| ENTRY_WEIGHT + entry.len()).sum()
 }
 
-const SECTION_BYTES: usize = PARTITION_BYTES + 16;
+/// Stands for all partitions of a rows file, in a section that interleaves their entries. No real
+/// partition has a class without replicas.
+pub(crate) const INTERLEAVED: Partition =
+    Partition { class: ReplicationClass::new(0, 0, 0), index: 0 };
+/// The index of an interleaved section in which every row has one entry, with an empty term.
+pub(crate) const KEY_ORDER: IndexId = IndexId(0);
+pub(crate) const SECTION_BYTES: usize = PARTITION_BYTES + 16;
 /// Work for an entry beside its bytes. Guess: it can change a page of its own, like a row of a full
 /// chunk. A larger value gives indexed keyspaces smaller chunks and earlier flushes; with a smaller
 /// one, their chunks take longer than others.

@@ -86,14 +86,8 @@ impl Store {
         }
         let rows_max = HINTS_ROWS_MAX;
         let bytes_max = HINTS_BYTES_MAX;
-        let request = self.scans.begin(|id| ScanRequest {
-            id,
-            range,
-            reverse: false,
-            rows_max,
-            bytes_max,
-            examination: None,
-        });
+        let request =
+            self.scans.begin(|id| ScanRequest { id, range, reverse: false, rows_max, bytes_max });
         let id = request.id;
         if self.progress.serving {
             out.push(StoreEffect::Reads(ReadEffect::Scan(request)));

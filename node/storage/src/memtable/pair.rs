@@ -139,11 +139,22 @@ impl Memtables {
     pub(crate) fn prepare_scan(&mut self, range: &RowRange) {
         if !range.is_empty() {
             let bounds = range.bounds();
-            let frozen = self.frozen.iter_mut().map(|frozen| &mut frozen.rest);
-            for memtable in frozen.chain([&mut self.active]) {
+            for memtable in self.unflushed() {
                 memtable.prepare_range(&bounds);
             }
         }
+    }
+
+    /// Does the same for all keys of a partition.
+    pub(crate) fn prepare_partition(&mut self, partition: Partition) {
+        for memtable in self.unflushed() {
+            memtable.prepare_partition(partition);
+        }
+    }
+
+    /// Returns the memtables without the piece that is being flushed.
+    fn unflushed(&mut self) -> impl Iterator<Item = &mut Memtable> {
+        self.frozen.iter_mut().map(|frozen| &mut frozen.rest).chain([&mut self.active])
     }
 
     pub(crate) fn tables(&self) -> Parts<&Memtable> {

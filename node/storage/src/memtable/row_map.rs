@@ -114,6 +114,13 @@ impl<V> RowMap<V> {
         }
     }
 
+    /// Prepares `range` for the keys of a partition.
+    pub(crate) fn put_partition_in_order(&mut self, partition: Partition) {
+        if let Ok(at) = self.position(partition) {
+            _ = self.partitions[at].1.tree();
+        }
+    }
+
     /// Iterates over the entries between two bounds. Partitions that were not put in order are
     /// sorted on the way.
     pub(crate) fn range(

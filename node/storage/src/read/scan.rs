@@ -4,31 +4,24 @@
 //! same key range. A page that was read before a flush of its keys is read again: the flushed
 //! deltas are neither in the page nor in the memtables.
 //!
-//! A scan for summaries has its rows *examined* (`Summarizer`). The reader thread does that, except
-//! for the keys that are in a memtable: it unpacks their rows, and the core examines them after the
-//! join. If a key has entered a memtable meanwhile, and its row was not unpacked, the page is read
-//! once more with all objects.
+//! The scans of queries are not plain: see `examining`.
 //!
 //! Invariants: a page is in scan order, has every visible object of its range, and is returned only
 //! when everything in it is synced. An object that lies in one place only keeps its canonical bytes
 //! unchanged.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use shoal_protocol::arena::Arena;
 use shoal_protocol::id::Lsn;
-use shoal_protocol::object::{Digest, Object};
-use shoal_protocol::peer::{PeerScan, RowOutline, RowPresence, SUMMARY_WEIGHT_MAX, Summarizer};
+use shoal_protocol::object::Object;
+use shoal_protocol::peer::PeerScan;
 
 use super::cache::Cache;
+use super::examining::RunningExamination;
 use super::freshness::{Committed, Freshness};
-use crate::effect::{
-    Examination, JoinedKeys, ReadEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreEffect,
-    StoreEvent,
-};
+use crate::effect::{ReadEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreEffect, StoreEvent};
 use crate::key::{RowKey, RowRange};
 use crate::memtable::pair::Parts;
 use crate::memtable::{Memtable, MemtableEntry};
@@ -43,56 +36,25 @@ pub(crate) struct Scans {
     /// For running scans: the first key of the range that a commit has changed meanwhile. Most
     /// pages end before it.
     first_changed: BTreeMap<ScanId, RowKey>,
+    pub(super) examining: BTreeMap<ScanId, RunningExamination>,
     /// Finished pages that may still have unsynced content.
     held: Vec<(Lsn, ScanId, ScanPage)>,
 }
 
 impl Store {
-    pub(crate) fn begin_scan(
-        &mut self,
-        scan: &PeerScan,
-        summarizer: Option<Arc<Summarizer>>,
-        out: &mut Vec<StoreEffect>,
-    ) -> ScanId {
-        let range = RowRange::of(scan);
-        let reverse = scan.reverse;
-        let rows_max = scan.rows_max.max(1) as usize;
-        let bytes_max = scan.bytes_max.max(1) as usize;
-        let examination = summarizer.map(|summarizer| {
-            let joined = self.keys_in_memtables(&range, reverse, rows_max);
-            Examination { summarizer, joined }
-        });
-
+    pub(crate) fn begin_scan(&mut self, scan: &PeerScan, out: &mut Vec<StoreEffect>) -> ScanId {
         let request = self.scans.begin(|id| ScanRequest {
             id,
-            range,
-            reverse,
-            rows_max,
-            bytes_max,
-            examination,
+            range: RowRange::of(scan),
+            reverse: scan.reverse,
+            rows_max: scan.rows_max.max(1) as usize,
+            bytes_max: scan.bytes_max.max(1) as usize,
         });
         let id = request.id;
         if self.progress.serving {
             out.push(StoreEffect::Reads(ReadEffect::Scan(request)));
         }
         id
-    }
-
-    /// Returns the keys in the memtables that a page of `rows_max` rows can reach.
-    fn keys_in_memtables(
-        &mut self,
-        range: &RowRange,
-        reverse: bool,
-        rows_max: usize,
-    ) -> JoinedKeys {
-        self.memtables.prepare_scan(range);
-        let mut keys = Vec::new();
-        for memtable in self.memtables.tables().into_iter().flatten() {
-            let entries = entries_in(memtable, range, reverse).take(rows_max);
-            keys.extend(entries.map(|(key, _)| key.clone()));
-        }
-        keys.sort();
-        JoinedKeys::Only(Arc::new(keys))
     }
 
     pub(crate) fn scanned(
@@ -109,14 +71,18 @@ impl Store {
         let lww = self.rules.lww.contains(request.range.keyspace);
         self.memtables.prepare_scan(&request.range);
         let tables = ScanMemtables { memtables: self.memtables.tables(), lww };
-        let Some(page) = join_page(request, read, &tables, &mut self.cache) else {
-            // Naming only the new keys would let a steady writer delay the page for ever.
-            if let Some(examination) = &mut request.examination {
-                examination.joined = JoinedKeys::All;
-            }
-            out.push(StoreEffect::Reads(ReadEffect::Scan(request.clone())));
-            return;
-        };
+        let page = join_page(request, read, &tables, &mut self.cache);
+        self.end_scan(read, page, out, events);
+    }
+
+    /// Reports the damage in a page, and releases it as soon as it is synced.
+    pub(super) fn end_scan(
+        &mut self,
+        read: &ScannedRows,
+        page: ScanPage,
+        out: &mut Vec<StoreEffect>,
+        events: &mut Vec<StoreEvent>,
+    ) {
         if !page.damaged.is_empty() {
             events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
         }
@@ -129,9 +95,13 @@ impl Store {
 }
 
 impl Scans {
-    pub(crate) fn begin(&mut self, request: impl FnOnce(ScanId) -> ScanRequest) -> ScanRequest {
-        let id = ScanId(self.next);
+    pub(super) const fn next_id(&mut self) -> ScanId {
         self.next += 1;
+        ScanId(self.next - 1)
+    }
+
+    pub(crate) fn begin(&mut self, request: impl FnOnce(ScanId) -> ScanRequest) -> ScanRequest {
+        let id = self.next_id();
         let request = request(id);
         self.running.insert(id, (request.clone(), Freshness::default()));
         request
@@ -153,11 +123,12 @@ impl Scans {
     }
 
     pub(crate) fn is_reading(&self) -> bool {
-        !self.running.is_empty()
+        !self.running.is_empty() || !self.examining.is_empty()
     }
 
     pub(crate) fn is_repeating(&self) -> bool {
         self.running.values().any(|(_, freshness)| freshness.is_repeated())
+            || self.examining.values().any(RunningExamination::is_repeated)
     }
 
     pub(crate) fn touch(&mut self, committed: &Committed<'_>) {
@@ -169,10 +140,14 @@ impl Scans {
             let first = nearer(request.reverse, self.first_changed.remove(id), changed);
             self.first_changed.extend(first.map(|key| (*id, key)));
         }
+        for examination in self.examining.values_mut() {
+            examination.touch(committed);
+        }
     }
 
     pub(crate) fn finish(&mut self, id: ScanId, page: ScanPage) {
         self.running.remove(&id);
+        self.examining.remove(&id);
         let lsn = page.rows.iter().map(|row| row.lsn).max().unwrap_or_default();
         self.held.push((lsn, id, page));
     }
@@ -187,142 +162,78 @@ impl Scans {
 
     pub(crate) fn clear(&mut self) {
         self.running.clear();
+        self.examining.clear();
         self.first_changed.clear();
         self.held.clear();
     }
 }
 
 /// The memtables, and whether the keyspace keeps only the last writer's value.
-pub(crate) struct ScanMemtables<'a> {
-    pub(crate) memtables: Parts<&'a Memtable>,
-    pub(crate) lww: bool,
+struct ScanMemtables<'a> {
+    memtables: Parts<&'a Memtable>,
+    lww: bool,
 }
 
 /// The row and the memtable entries of one key.
 #[derive(Default)]
-struct KeyParts<'a> {
-    row: Option<&'a ScannedRow>,
-    entries: Parts<&'a MemtableEntry>,
+pub(super) struct KeyParts<'a> {
+    pub(super) row: Option<&'a ScannedRow>,
+    pub(super) entries: Parts<&'a MemtableEntry>,
 }
 
 impl KeyParts<'_> {
+    /// Returns the canonical bytes of the visible object; `None` if the row is damaged. Takes an
+    /// object that would have to be joined from the cache, if it is there.
+    pub(super) fn object(
+        &self,
+        key: &RowKey,
+        lww: bool,
+        cache: &mut Cache,
+        arena: &mut Arena,
+    ) -> Option<(Bytes, Lsn)> {
+        from_cache(key, self, cache).or_else(|| visible(self, lww, cache, arena))
+    }
+
     fn has_entries(&self) -> bool {
         self.entries.iter().any(Option::is_some)
     }
-
-    /// Returns the entry that is the only source of the key.
-    fn only_entry(&self) -> Option<&MemtableEntry> {
-        let mut entries = self.entries.into_iter().flatten();
-        entries.next().filter(|_| self.row.is_none() && entries.next().is_none())
-    }
 }
 
-/// Builds the page of visible objects from `read` and the memtables. Takes an object that would
-/// have to be joined from the cache, if it is there. Returns `None` if a join needs a row that was
-/// not unpacked.
-pub(crate) fn join_page(
+/// Builds the page of visible objects from `read` and the memtables.
+fn join_page(
     request: &ScanRequest,
     read: &ScannedRows,
     tables: &ScanMemtables<'_>,
     cache: &mut Cache,
-) -> Option<ScanPage> {
+) -> ScanPage {
     let (found, mut finished) = collect_keys(request, read, tables);
-    for (_, parts) in &found {
-        if parts.has_entries() && parts.row.is_some_and(ScannedRow::lacks_object) {
-            return None;
-        }
-    }
-
     let mut page = ScanPage { may_lack_rows: read.suspect.is_some(), ..ScanPage::default() };
     let mut bytes = 0;
     let mut joined_bytes = 0;
-    let mut maker = RowMaker {
-        summarizer: request.examination.as_ref().map(|examination| &*examination.summarizer),
-        lww: tables.lww,
-        cache,
-        arena: Arena::default(),
-        weight: 0,
-    };
+    let mut arena = Arena::default();
 
     page.rows.reserve(found.len().min(request.rows_max));
     for (key, found) in found {
         if page.rows.len() >= request.rows_max
             || bytes >= request.bytes_max
             || joined_bytes >= JOINED_BYTES_MAX
-            || maker.weight >= SUMMARY_WEIGHT_MAX
         {
             finished = false;
             break;
         }
-        match maker.row(key, &found) {
-            Some(row) => {
-                bytes += row.object_bytes();
-                page.rows.push(row);
+        match found.object(key, tables.lww, cache, &mut arena) {
+            Some((object, lsn)) => {
+                bytes += object.len();
+                page.rows.push(ScanRow { key: key.clone(), object, lsn, examined: None });
             }
             None => page.damaged.push(key.clone()),
         }
-        joined_bytes += maker.cache.take_used_bytes();
+        joined_bytes += cache.take_used_bytes();
     }
 
-    maker.cache.note_used(joined_bytes);
+    cache.note_used(joined_bytes);
     page.finished = finished;
-    page.weight = read.weight + maker.weight;
-    Some(page)
-}
-
-/// Makes the rows of one page.
-struct RowMaker<'a> {
-    /// `None` if the rows are not examined.
-    summarizer: Option<&'a Summarizer>,
-    lww: bool,
-    cache: &'a mut Cache,
-    arena: Arena,
-    /// The work of the query so far, in bytes.
-    weight: usize,
-}
-
-impl RowMaker<'_> {
-    /// Returns the visible row of a key; `None` if it is damaged.
-    fn row(&mut self, key: &RowKey, found: &KeyParts<'_>) -> Option<ScanRow> {
-        if let Some(row) = found.only_entry().and_then(|entry| self.examined_entry(key, entry)) {
-            return Some(row);
-        }
-
-        let (object, lsn) = from_cache(key, found, self.cache)
-            .or_else(|| visible(found, self.lww, self.cache, &mut self.arena))?;
-        // The reader's result describes the stored row, which is the object only without newer
-        // deltas.
-        let by_reader = found.row.filter(|_| !found.has_entries());
-        let examined = by_reader.and_then(|row| row.examined.clone()).or_else(|| {
-            let summarizer = self.summarizer?;
-            let digest = Digest::of_encoded(summarizer.digest_key(), &key.place(), &object);
-            Some(summarizer.examine(outline(digest, &object), &object, &mut self.weight))
-        });
-        Some(ScanRow { key: key.clone(), object, lsn, examined })
-    }
-
-    /// Examines a key that lies only in `entry`, and copies its object only if the request needs
-    /// that. Returns `None` if the page is not examined, or if the entry is not simply the object.
-    fn examined_entry(&mut self, key: &RowKey, entry: &MemtableEntry) -> Option<ScanRow> {
-        let summarizer = self.summarizer?;
-        let (bytes, digest) = entry.as_plain_object(|bytes| {
-            Digest::of_encoded(summarizer.digest_key(), &key.place(), bytes)
-        })?;
-        self.cache.note_used(entry.bytes());
-
-        let outline = outline(digest, bytes);
-        let mut object = Bytes::new();
-        if summarizer.needs_object(outline.presence) {
-            object = self.arena.alloc(Cow::Borrowed(bytes));
-        }
-        let examined = Some(summarizer.examine(outline, &object, &mut self.weight));
-        Some(ScanRow { key: key.clone(), object, lsn: entry.lsn, examined })
-    }
-}
-
-/// Returns the outline of an object that no row stores yet.
-const fn outline(digest: Digest, object: &[u8]) -> RowOutline {
-    RowOutline { digest, bytes: object.len(), presence: RowPresence::Unknown }
+    page
 }
 
 /// Collects the keys in the part of the range that every source covers, in scan order. Also returns
@@ -461,7 +372,7 @@ mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::Dot;
     use shoal_protocol::id::{Actor, KeyspaceId, Partition, ReplicationClass};
-    use shoal_protocol::object::{Mint, Operation, Value, bind};
+    use shoal_protocol::object::{Digest, Mint, Operation, Value, bind};
     use shoal_protocol::time::Hlc;
 
     use super::*;
@@ -515,16 +426,8 @@ mod tests {
                 key_prefix: Bytes::new(),
                 subtree: None,
             };
-            let id = scans
-                .begin(|id| ScanRequest {
-                    id,
-                    range,
-                    reverse,
-                    rows_max: 1,
-                    bytes_max: 1,
-                    examination: None,
-                })
-                .id;
+            let id =
+                scans.begin(|id| ScanRequest { id, range, reverse, rows_max: 1, bytes_max: 1 }).id;
             for number in commits.iter() {
                 scans.touch(&Committed::Keys([&key(*number)].into()));
             }

@@ -11,11 +11,12 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::field::TermSource;
+use super::field::{TermSource, each_json_term};
+use super::term::TermRef;
 use super::{FieldPath, Number, Query, Term};
 use crate::error::RequestError;
 use crate::json;
-use crate::object::Conflict;
+use crate::object::{Conflict, ContentType, PlainField};
 use crate::time::WallTime;
 
 /// A function of one field, over all rows that match.
@@ -50,12 +51,16 @@ enum Total {
 }
 
 impl Query {
-    /// Returns the aggregates of one encoded object, for a reader at the time `wall`. Conditions
-    /// are not checked.
+    /// Returns the aggregates of one encoded object that is not absent, for a reader at the time
+    /// `wall`. Conditions are not checked.
     #[must_use]
     pub fn totals(&self, object: &Bytes, conflict: Conflict, wall: WallTime) -> Subtotals {
         if self.aggregates.is_empty() {
             return Subtotals::default();
+        }
+        let plain = self.aggregates.iter().map(|aggregate| aggregate.plain_total(object, wall));
+        if let Some(totals) = plain.collect() {
+            return Subtotals(totals);
         }
         self.shown_json(object, conflict, wall)
             .map(|json| self.totals_of_json(json.as_bytes()))
@@ -67,10 +72,27 @@ impl Query {
     pub fn totals_of_json(&self, json: &[u8]) -> Subtotals {
         let total = |Aggregate { function, path }: &Aggregate| {
             let mut total = Total::empty(*function);
-            TermSource::Json(json).each_term(path, &mut |term| total.add(*function, term));
+            TermSource::Json(json)
+                .each_term(path, &mut |term| total.add(*function, term.to_term()));
             total
         };
         Subtotals(self.aggregates.iter().map(total).collect())
+    }
+}
+
+impl Aggregate {
+    /// Returns the total of a field that is missing, or lies in one value of valid JSON. A read
+    /// shows such a value as it is stored, so the document's JSON need not be written.
+    fn plain_total(&self, object: &Bytes, wall: WallTime) -> Option<Total> {
+        let mut total = Total::empty(self.function);
+        let is_plain = match PlainField::find(object, self.path.fields(), wall)? {
+            PlainField::Missing => true,
+            PlainField::Value { content_type, bytes, rest } => {
+                let mut add = |term: TermRef<'_>| total.add(self.function, term.to_term());
+                content_type == ContentType::Json && each_json_term(bytes, rest, &mut add)
+            }
+        };
+        is_plain.then_some(total)
     }
 }
 

@@ -1,19 +1,36 @@
-//! Queries on the canonical bytes of an object. They read only the top-level fields that they name.
+//! Queries on the canonical bytes of an object. They read only the fields that they name.
 //!
+//! Shape: a path usually leads through plain maps to one value, whose bytes are searched in place.
+//! For any other path, the top-level fields of the query are decoded, once for each row.
 //! Source: docs/design/queries.md#reading-encoded-rows.
+
+use std::cell::{Cell, OnceCell};
 
 use bytes::Bytes;
 
-use super::field::TermSource;
-use super::{FieldPath, Query, TermKey};
+use super::field::{TermSource, each_value_term};
+use super::term::TermRef;
+use super::{CompiledQuery, FieldPath, Query, TermKey};
 use crate::document::Document;
-use crate::object::{Conflict, Skim};
+use crate::object::{Conflict, PlainField, Skim, View};
 use crate::time::WallTime;
 
-impl Query {
-    /// Returns the `position` of an encoded object; `None` also if it cannot be read. Adds the work
-    /// to `weight`, in bytes: those that were decoded, and those of the object for each of
-    /// `passes_count`.
+/// The fields of one encoded object that is present.
+pub(super) struct EncodedFields<'a> {
+    query: &'a CompiledQuery,
+    object: &'a Bytes,
+    conflict: Conflict,
+    wall: WallTime,
+    /// The top-level fields that the query tests, once a path has needed them.
+    decoded: OnceCell<View>,
+    /// The work of decoding these, in bytes.
+    weight: Cell<usize>,
+}
+
+impl CompiledQuery {
+    /// Returns the `Query::position` of an encoded object that is not absent. Adds the work to
+    /// `weight`, in bytes: those that were decoded, and those of the object for each of
+    /// `Query::passes_count`.
     #[must_use]
     pub fn position_in(
         &self,
@@ -22,13 +39,45 @@ impl Query {
         wall: WallTime,
         weight: &mut usize,
     ) -> Option<TermKey> {
-        let tested = self.conditions.iter().chain(self.or.iter().flatten()).map(|each| &each.path);
-        let skim = Skim::of_fields(object, first_fields(tested.chain(&self.order)), conflict, wall)
-            .ok()?;
-        *weight += skim.weight + object.len() * self.passes_count();
-        if skim.is_absent() { None } else { self.locate(TermSource::Shown(&skim.into_view())) }
+        let fields = EncodedFields {
+            query: self,
+            object,
+            conflict,
+            wall,
+            decoded: OnceCell::new(),
+            weight: Cell::new(0),
+        };
+        let position = self.locate(TermSource::Encoded(&fields));
+        *weight += fields.weight.get() + object.len() * (1 + self.passes_count);
+        position
+    }
+}
+
+impl EncodedFields<'_> {
+    /// See `TermSource::each_term`.
+    pub(super) fn each_term(&self, path: &FieldPath, visit: &mut dyn FnMut(TermRef<'_>)) -> bool {
+        match PlainField::find(self.object, path.fields(), self.wall) {
+            Some(PlainField::Missing) => false,
+            Some(PlainField::Value { content_type, bytes, rest }) => {
+                each_value_term(&content_type, bytes, rest, visit)
+            }
+            None => {
+                TermSource::Shown(self.decoded.get_or_init(|| self.decode())).each_term(path, visit)
+            }
+        }
     }
 
+    fn decode(&self) -> View {
+        let names = first_fields(self.query.tested_paths());
+        let Ok(skim) = Skim::of_fields(self.object, names, self.conflict, self.wall) else {
+            return View::Absent;
+        };
+        self.weight.set(skim.weight);
+        skim.into_view()
+    }
+}
+
+impl Query {
     /// Returns an encoded object as a read shows it. Fields that neither `select` nor an aggregate
     /// names can be missing.
     pub(super) fn shown_json(

@@ -12,7 +12,10 @@ use serde::de::{
     Deserialize as _, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor,
 };
 use serde_json::value::RawValue;
+use smallvec::SmallVec;
 
+use super::encoded::EncodedFields;
+use super::term::{AsTermRef, TermRef};
 use super::{FieldPath, Term, TermKey};
 use crate::json;
 use crate::object::{ContentType, Element, FieldContent, Object, View};
@@ -97,13 +100,18 @@ impl IndexTerms {
 pub(super) enum TermSource<'a> {
     Shown(&'a View),
     Json(&'a [u8]),
+    Encoded(&'a EncodedFields<'a>),
 }
+
+/// The texts of the values at a path. Only arrays on the way give more than one.
+type JsonValues<'a> = SmallVec<&'a str, 4>;
 
 impl TermSource<'_> {
     /// Calls `visit` with each term of a field. Returns whether the field exists.
-    pub(super) fn each_term(self, path: &FieldPath, visit: &mut dyn FnMut(Term)) -> bool {
+    pub(super) fn each_term(self, path: &FieldPath, visit: &mut dyn FnMut(TermRef<'_>)) -> bool {
         match self {
             Self::Json(json) => each_json_term(json, path.fields(), visit),
+            Self::Encoded(fields) => fields.each_term(path, visit),
             Self::Shown(view) => {
                 let mut exists = false;
                 view.each_content_at(path.fields(), &mut |content| {
@@ -116,36 +124,45 @@ impl TermSource<'_> {
 }
 
 /// Calls `visit` with each term of one piece of content. Returns whether the piece has the field.
-fn each_term(content: FieldContent<'_>, visit: &mut dyn FnMut(Term)) -> bool {
+fn each_term(content: FieldContent<'_>, visit: &mut dyn FnMut(TermRef<'_>)) -> bool {
     match content {
         FieldContent::Value { value, rest } => {
-            let is_found = value.content_type == ContentType::Json
-                && each_json_term(&value.bytes, rest, visit);
-            return is_found || rest.is_empty();
+            return each_value_term(&value.content_type, &value.bytes, rest, visit);
         }
-        FieldContent::Flag => visit(true.into()),
+        FieldContent::Flag => visit(TermRef::Bool(true)),
         FieldContent::Counter(number) | FieldContent::Element(&Element::Int(number)) => {
-            visit(number.into())
+            visit(Term::from(number).as_term_ref())
         }
-        FieldContent::Element(Element::Text(text)) => visit(text.as_str().into()),
+        FieldContent::Element(Element::Text(text)) => visit(TermRef::Text(text)),
         FieldContent::Element(Element::Bytes(_)) | FieldContent::Map => {}
     }
     true
 }
 
+/// Does the same for a value, within which the `rest` of the path lies.
+pub(super) fn each_value_term(
+    content_type: &ContentType,
+    bytes: &[u8],
+    rest: &[String],
+    visit: &mut dyn FnMut(TermRef<'_>),
+) -> bool {
+    let is_found = *content_type == ContentType::Json && each_json_term(bytes, rest, visit);
+    is_found || rest.is_empty()
+}
+
 /// Does the same for a JSON text. An invalid text has no fields.
-fn each_json_term(json: &[u8], path: &[String], visit: &mut dyn FnMut(Term)) -> bool {
+pub(super) fn each_json_term(
+    json: &[u8],
+    path: &[String],
+    visit: &mut dyn FnMut(TermRef<'_>),
+) -> bool {
     let Ok(json) = str::from_utf8(json).map(json::well_formed) else { return false };
     let Some(found) = values_at(&json, path).or_else(|| values_past_huge_numbers(&json, path))
     else {
         return false;
     };
 
-    let mut scalar = |json: &str| {
-        if let Some(term) = Term::from_valid_json(json) {
-            visit(term);
-        }
-    };
+    let mut scalar = |json: &str| TermRef::visit_valid_json(json, visit);
     for value in &found {
         if value.starts_with('[') {
             // The search has found the array to be valid.
@@ -159,9 +176,9 @@ fn each_json_term(json: &[u8], path: &[String], visit: &mut dyn FnMut(Term)) -> 
 
 /// Returns the values at a path; `None` if the text is invalid, or a number on the way is beyond
 /// the range of doubles.
-fn values_at<'a>(json: &'a str, path: &[String]) -> Option<Vec<&'a str>> {
+fn values_at<'a>(json: &'a str, path: &[String]) -> Option<JsonValues<'a>> {
     let mut reader = serde_json::Deserializer::from_str(json);
-    let mut found = Vec::new();
+    let mut found = JsonValues::new();
     let search = FieldSearch { path, is_element: false, found: &mut found };
     search.deserialize(&mut reader).and_then(|()| reader.end()).ok()?;
     Some(found)
@@ -169,7 +186,7 @@ fn values_at<'a>(json: &'a str, path: &[String]) -> Option<Vec<&'a str>> {
 
 /// Searches a copy in which each number is a 0 and spaces, and returns the values at the same
 /// offsets in `json`.
-fn values_past_huge_numbers<'a>(json: &'a str, path: &[String]) -> Option<Vec<&'a str>> {
+fn values_past_huge_numbers<'a>(json: &'a str, path: &[String]) -> Option<JsonValues<'a>> {
     serde_json::from_str::<IgnoredAny>(json).ok()?;
     let mut copy = String::new();
     let mut in_text = false;
@@ -197,7 +214,7 @@ struct FieldSearch<'a, 'json> {
     path: &'a [String],
     /// Whether the value is an element of an array.
     is_element: bool,
-    found: &'a mut Vec<&'json str>,
+    found: &'a mut JsonValues<'json>,
 }
 
 impl<'json> DeserializeSeed<'json> for FieldSearch<'_, 'json> {
@@ -302,7 +319,7 @@ mod tests {
             );
             let mut terms = Vec::new();
             each_json_term(json.as_bytes(), &["a1".into(), "b".into()], &mut |term| {
-                terms.push(term)
+                terms.push(term.to_term())
             });
             terms
         };

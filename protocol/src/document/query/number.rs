@@ -13,6 +13,7 @@ use std::fmt;
 use bytes::Bytes;
 use num_bigint::BigInt;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 /// A number of JSON with all its digits. `Display` writes JSON.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -20,10 +21,15 @@ use serde::{Deserialize, Serialize};
 pub struct Number(pub(super) Bytes);
 
 impl Number {
-    pub(super) const ZERO: Self = Self(Bytes::from_static(&[ZERO, 0, 0]));
+    pub(super) const ZERO: Self = Self(Bytes::from_static(&ZERO_BYTES));
 
     /// Reads a text that is known to be a number of JSON.
     pub(super) fn from_valid_json(json: &str) -> Self {
+        Self(Bytes::copy_from_slice(&Self::bytes_of_valid_json(json)))
+    }
+
+    /// Returns the bytes of such a number. Usual ones take no allocation.
+    pub(super) fn bytes_of_valid_json(json: &str) -> SmallVec<u8, INLINE_BYTES> {
         let (mantissa, power) = json.split_once(['e', 'E']).unwrap_or((json, "0"));
         let power = power.parse::<i32>().unwrap_or(if power.starts_with('-') {
             i32::MIN
@@ -32,19 +38,18 @@ impl Number {
         });
         let fraction_count = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len());
 
-        let mut bytes = Vec::with_capacity(HEAD_BYTES + mantissa.len() + 1);
-        bytes.extend([0; HEAD_BYTES]);
+        let mut bytes = SmallVec::from([0; HEAD_BYTES]);
         bytes
             .extend(mantissa.bytes().filter(u8::is_ascii_digit).skip_while(|digit| *digit == b'0'));
         if bytes.len() == HEAD_BYTES {
-            return Self::ZERO;
+            return SmallVec::from(ZERO_BYTES);
         }
         let exponent = i64::from(power) + (bytes.len() - HEAD_BYTES) as i64 - fraction_count as i64;
         while bytes.pop_if(|digit| *digit == b'0').is_some() {}
 
         // All magnitudes beyond the limit count as one number.
         if exponent.abs() >= EXPONENT_MAX {
-            bytes = vec![0, 0, b'1'];
+            bytes = SmallVec::from([0, 0, b'1']);
         }
 
         let head = (BIAS + exponent.clamp(-EXPONENT_MAX, EXPONENT_MAX)) as u16;
@@ -55,7 +60,7 @@ impl Number {
                 *byte = !*byte;
             }
         }
-        Self(bytes.into())
+        bytes
     }
 
     /// Takes a double as JSON writes it: with the fewest digits that identify it.
@@ -79,6 +84,13 @@ impl Number {
             return other.clone();
         }
         let scale = self.scale().max(other.scale());
+        // Most sums fit into a machine's integers, which are much faster.
+        if let (Some(own), Some(more)) = (self.scaled(scale), other.scaled(scale))
+            && let Some(sum) = own.checked_add(more)
+        {
+            return Self::from_valid_json(&format!("{sum}e-{scale}"));
+        }
+
         let scaled = |number: &Self| {
             let zeros = "0".repeat(scale - number.scale());
             (number.to_plain().replace('.', "") + zeros.as_str())
@@ -86,6 +98,23 @@ impl Number {
                 .unwrap_or_default()
         };
         Self::from_valid_json(&format!("{}e-{scale}", scaled(self) + scaled(other)))
+    }
+
+    /// Returns the number times 10^`scale`; `None` unless that is an integer of 64 bits.
+    fn scaled(&self, scale: usize) -> Option<i64> {
+        let [_, _, digits @ .., mask] = &self.0[..] else { return None };
+        let mut magnitude = 0_i64;
+        for digit in digits {
+            let digit = i64::from(digit ^ mask) - i64::from(b'0');
+            magnitude = magnitude.checked_mul(10)?.checked_add(digit)?;
+        }
+        if magnitude == 0 {
+            return Some(0);
+        }
+        let zeros_count =
+            u32::try_from(self.exponent() + scale as i64 - digits.len() as i64).ok()?;
+        let magnitude = magnitude.checked_mul(10_i64.checked_pow(zeros_count)?)?;
+        Some(if *mask == 0 { magnitude } else { -magnitude })
     }
 
     /// Returns the number of digits before the decimal point or after it, whichever is greater.
@@ -147,6 +176,9 @@ impl fmt::Display for Number {
 const HEAD_BYTES: usize = 2;
 /// The first byte of 0. Those of negative numbers are less.
 const ZERO: u8 = 0x80;
+const ZERO_BYTES: [u8; 3] = [ZERO, 0, 0];
+/// Bytes of a number that fit on the stack: those of every double and every integer of 64 bits.
+const INLINE_BYTES: usize = 24;
 const BIAS: i64 = 0xc000;
 /// The exponent at which magnitudes saturate, in either direction. It is beyond that of IEEE 754's
 /// decimal128.

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::term::{NULL, TEXT, open_text_key};
+use super::term::{AsTermRef, NULL, TEXT, open_text_key};
 use super::{FieldPath, Query, Term, TermKey, Test};
 
 /// A range of the keys of terms. A key with further bytes behind it lies in the same ranges as the
@@ -97,8 +97,9 @@ impl Query {
         path: &FieldPath,
         ascending: impl IntoIterator<Item = &'a Term>,
     ) -> Vec<TermRange> {
-        let admitted =
-            ascending.into_iter().filter(|term| self.tests(path).all(|test| test.admits(term)));
+        let admitted = ascending
+            .into_iter()
+            .filter(|term| self.tests(path).all(|test| test.admits(term.as_term_ref())));
         let mut ranges: Vec<_> = admitted.map(|term| TermRange::of(&term.key())).collect();
         ranges.dedup();
         ranges

@@ -6,6 +6,8 @@
 //! Invariants: keys sort like their terms, except that terms with the same first 1,024 bytes have
 //! the same key. No key is the beginning of another one.
 
+use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::fmt;
 
 use bytes::Bytes;
@@ -27,6 +29,21 @@ pub enum Term {
     Text(String),
 }
 
+/// A term whose bytes lie elsewhere, usually in a row. It sorts like a `Term`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum TermRef<'a> {
+    Null,
+    Bool(bool),
+    /// The bytes of a `Number`.
+    Number(&'a [u8]),
+    Text(&'a str),
+}
+
+/// Lets a set of terms be searched for a `TermRef`, which `Borrow` cannot name directly.
+pub(super) trait AsTermRef {
+    fn as_term_ref(&self) -> TermRef<'_>;
+}
+
 /// The bytes by which a term sorts: at most `TERM_KEY_BYTES_MAX`. Other bytes can follow them
 /// without a separator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -45,38 +62,20 @@ impl Term {
 
     /// Does the same for a text that is known to be JSON, and has no white space around it.
     pub(super) fn from_valid_json(json: &str) -> Option<Self> {
-        match json.as_bytes().first()? {
-            b'[' | b'{' => None,
-            b'n' => Some(Self::Null),
-            b't' | b'f' => Some(Self::Bool(json == "true")),
-            b'"' => serde_json::from_str(&json::well_formed(json)).ok().map(Self::Text),
-            _ => Some(Self::Number(Number::from_valid_json(json))),
-        }
+        let mut found = None;
+        TermRef::visit_valid_json(json, &mut |term| found = Some(term.to_term()));
+        found
     }
 
     /// Returns the bytes by which the term sorts.
     #[must_use]
     pub fn key(&self) -> TermKey {
-        let bytes = match self {
-            Self::Null => vec![NULL],
-            Self::Bool(value) => vec![BOOL, u8::from(*value)],
-            Self::Number(Number(bytes)) => {
-                let (open, end) = bytes.split_at(bytes.len().saturating_sub(1));
-                [&[NUMBER][..], &open[..open.len().min(SORTED_BYTES_MAX)], end].concat()
-            }
-            Self::Text(text) => open_text_key(text).chain([0]).collect(),
-        };
-        TermKey(bytes.into())
+        self.as_term_ref().key()
     }
 
     /// Returns the first byte of the keys of this type.
-    pub(super) const fn tag(&self) -> u8 {
-        match self {
-            Self::Null => NULL,
-            Self::Bool(_) => BOOL,
-            Self::Number(_) => NUMBER,
-            Self::Text(_) => TEXT,
-        }
+    pub(super) fn tag(&self) -> u8 {
+        self.as_term_ref().tag()
     }
 
     /// Returns whether other terms have the same key.
@@ -93,6 +92,103 @@ impl Term {
         }
     }
 }
+
+impl TermRef<'_> {
+    /// Calls `visit` with the term of a valid JSON text that has no white space around it. An array
+    /// or an object has none.
+    pub(super) fn visit_valid_json(json: &str, visit: &mut dyn FnMut(TermRef<'_>)) {
+        match json.as_bytes() {
+            [] | [b'[' | b'{', ..] => {}
+            [b'n', ..] => visit(TermRef::Null),
+            [b't' | b'f', ..] => visit(TermRef::Bool(json == "true")),
+            [b'"', text @ .., b'"'] if !text.contains(&b'\\') => {
+                visit(TermRef::Text(&json[1..=text.len()]))
+            }
+            [b'"', ..] => {
+                if let Ok(text) = serde_json::from_str::<String>(&json::well_formed(json)) {
+                    visit(TermRef::Text(&text));
+                }
+            }
+            _ => visit(TermRef::Number(&Number::bytes_of_valid_json(json))),
+        }
+    }
+
+    pub(super) fn to_term(self) -> Term {
+        match self {
+            Self::Null => Term::Null,
+            Self::Bool(value) => Term::Bool(value),
+            Self::Number(bytes) => Term::Number(Number(Bytes::copy_from_slice(bytes))),
+            Self::Text(text) => Term::Text(text.to_owned()),
+        }
+    }
+
+    /// See `Term::key`.
+    pub(super) fn key(self) -> TermKey {
+        let bytes = match self {
+            Self::Null => vec![NULL],
+            Self::Bool(value) => vec![BOOL, u8::from(value)],
+            Self::Number(bytes) => {
+                let (open, end) = bytes.split_at(bytes.len().saturating_sub(1));
+                [&[NUMBER][..], &open[..open.len().min(SORTED_BYTES_MAX)], end].concat()
+            }
+            Self::Text(text) => open_text_key(text).chain([0]).collect(),
+        };
+        TermKey(bytes.into())
+    }
+
+    /// See `Term::tag`.
+    pub(super) const fn tag(self) -> u8 {
+        match self {
+            Self::Null => NULL,
+            Self::Bool(_) => BOOL,
+            Self::Number(_) => NUMBER,
+            Self::Text(_) => TEXT,
+        }
+    }
+}
+
+impl AsTermRef for Term {
+    fn as_term_ref(&self) -> TermRef<'_> {
+        match self {
+            Self::Null => TermRef::Null,
+            Self::Bool(value) => TermRef::Bool(*value),
+            Self::Number(Number(bytes)) => TermRef::Number(bytes),
+            Self::Text(text) => TermRef::Text(text),
+        }
+    }
+}
+
+impl AsTermRef for TermRef<'_> {
+    fn as_term_ref(&self) -> TermRef<'_> {
+        *self
+    }
+}
+
+impl<'a> Borrow<dyn AsTermRef + 'a> for Term {
+    fn borrow(&self) -> &(dyn AsTermRef + 'a) {
+        self
+    }
+}
+
+impl Ord for dyn AsTermRef + '_ {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.as_term_ref().cmp(&other.as_term_ref())
+    }
+}
+
+impl PartialOrd for dyn AsTermRef + '_ {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for dyn AsTermRef + '_ {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for dyn AsTermRef + '_ {}
 
 /// Returns the bytes with which the keys of all texts begin that begin with `text`.
 pub(super) fn open_text_key(text: &str) -> impl Iterator<Item = u8> {

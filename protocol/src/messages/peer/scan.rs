@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Detail, ReplicaRequest, Summarize};
+use super::{ReplicaRequest, Summarize};
 use crate::id::{KeyspaceId, Partition};
 use crate::index::PeerLookup;
 
@@ -33,7 +33,7 @@ impl ListRequest {
     pub fn bytes_max(&self) -> usize {
         let response_bytes = match self {
             Self::Scan(scan) => scan.bytes_max as usize,
-            Self::Lookup(lookup) => lookup.entries_bytes_max(),
+            Self::Lookup(lookup) => lookup.response_bytes_max(),
         };
         self.query_bytes() + response_bytes
     }
@@ -64,7 +64,7 @@ impl ReplicaRequest {
     }
 }
 
-/// A request for rows of one partition.
+/// A request for rows of one partition, or for the summaries of several.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerScan {
     /// The partition.
@@ -86,10 +86,11 @@ pub struct PeerScan {
     pub rows_max: u32,
     /// Approximate limit for the bytes of objects. At least one row is returned.
     pub bytes_max: u32,
-    /// Only this key and greater ones. Needs a `collection`.
+    /// Only this key and greater ones. Needs a `collection` or `summarize`. Over several
+    /// collections, the first rows beside the keys of each count as rows that do not match.
     #[serde(default)]
     pub from: Option<Bytes>,
-    /// Only keys less than this one. Needs a `collection`.
+    /// Only keys less than this one; see `from`.
     #[serde(default)]
     pub to: Option<Bytes>,
     /// What to send in place of `Rows`, if anything.
@@ -98,14 +99,19 @@ pub struct PeerScan {
     /// Only this collection and those below it.
     #[serde(default)]
     pub subtree: Option<Bytes>,
+    /// The indexes of further partitions, whose rows are merged by collection and key. Needs
+    /// `summarize`.
+    pub further: Vec<u16>,
 }
 
 impl PeerScan {
+    /// Returns all partitions.
+    pub fn each_partition(&self) -> impl Iterator<Item = Partition> {
+        let further = self.further.iter().map(|&index| Partition { index, ..self.partition });
+        std::iter::once(self.partition).chain(further)
+    }
+
     fn query_bytes(&self) -> usize {
-        if let Some(Summarize { detail: Detail::Matches { query, .. }, .. }) = &self.summarize {
-            query.len()
-        } else {
-            0
-        }
+        self.summarize.as_ref().map_or(0, Summarize::query_bytes)
     }
 }

@@ -1,36 +1,38 @@
-//! Makes the summaries of a page of rows, in two steps.
+//! Makes the summaries of a page of rows, in three steps.
 //!
 //! First each row is *examined* by itself, on the thread that has it at hand. That often needs only
-//! its *outline*, which a store keeps beside the compressed object. Then the examined rows of a
-//! page are put together into the response.
+//! its *outline*, which a store keeps beside the compressed object. The row then *absorbs* the rows
+//! before it that do not match, so that only matches and the ends of ranges remain as *runs*. Last,
+//! the runs of a page are put together into the response.
 //!
-//! Shape: about one key in 64 ends a range, by its hash. So replicas that differ in a row agree on
-//! the ranges around it.
+//! Shape: the rows that end ranges are those at which a store's Merkle tree has its bounds, about
+//! one in 64. So replicas that differ in a row agree on the ranges around it, and a store can take
+//! the sum of the rows between two ends from that tree.
 //! Source: docs/design/queries.md#digests-of-ranges.
-//! Invariant: the digest of a range covers both of its bounds, and every row between them, also a
-//! deleted one.
+//! Invariant: the digest of a range covers both of its bounds, and every requested row between them,
+//! also a deleted one.
 
 use std::borrow::Cow;
-use std::mem::take;
 
 use bytes::Bytes;
 
-use super::summary::voted_state;
+use super::filter::voted_state;
 use super::{
-    Detail, FoundRow, Mismatch, PeerResponse, PeerScan, RangeSummary, Refusal, RowFilter, RowMatch,
-    RowRun, RowSummary, Summarize,
+    Detail, FoundRow, Mismatch, NamedRow, PeerResponse, PeerScan, RangeSummary, Refusal, RowFilter,
+    RowMatch, RowRun, RowSummary, Summarize,
 };
 use crate::address::Place;
 use crate::arena::RowNames;
 use crate::codec;
+use crate::frame::PAGE_OBJECT_BYTES_MAX;
 use crate::object::{Digest, DigestKey, Object};
-use crate::query::Query;
+use crate::query::{CompiledQuery, Query};
 
-/// A request for summaries, with its query decoded.
+/// A request for summaries, with its query compiled.
 #[derive(Debug)]
 pub struct Summarizer {
     summarize: Summarize,
-    query: Query,
+    query: CompiledQuery,
     digest_key: DigestKey,
 }
 
@@ -56,26 +58,44 @@ pub enum RowPresence {
     Unknown,
 }
 
-/// The result of examining a row.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ExaminedRow {
-    /// As it was given.
-    pub outline: RowOutline,
-    /// `None` if no matches were requested, or if the row's proposer must decide.
-    checked: Option<Result<RowMatch, Mismatch>>,
+/// Where a row stands in the list that is read.
+#[derive(Clone, Copy, Debug)]
+pub struct RowPlacing {
+    /// The index of its partition.
+    pub partition: u16,
+    /// The length of its collection and its key.
+    pub names_bytes: usize,
+    /// Whether its key is requested. A scan over several collections also meets others.
+    pub is_requested: bool,
+    /// Whether it is the last row of its range.
+    pub ends_range: bool,
 }
 
-/// An examined row in a page.
+/// An examined row, with the earlier rows that it has absorbed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExaminedRun {
+    /// That of the last row.
+    pub outline: RowOutline,
+    ends_range: bool,
+    /// Whether the rows were checked against the query. Otherwise all count as filtered.
+    is_checked: bool,
+    /// The sum of the digests of the requested rows.
+    sum: u128,
+    run: RowRun,
+}
+
+/// A run in a page.
 #[derive(Debug)]
-pub struct PageRow<'a> {
-    /// The row's collection.
+pub struct PageRun<'a> {
+    /// The collection of its last row.
     pub collection: Cow<'a, [u8]>,
-    /// The row's key.
+    /// The key of its last row.
     pub key: &'a [u8],
-    /// Canonical bytes. They may be empty unless `Summarizer::needs_object` has asked for them.
+    /// That row's canonical bytes. They may be empty unless `Summarizer::needs_object` has asked for
+    /// them.
     pub object: &'a Bytes,
     /// The result of `Summarizer::examine`.
-    pub examined: &'a ExaminedRow,
+    pub examined: ExaminedRun,
 }
 
 impl Summarizer {
@@ -91,7 +111,8 @@ impl Summarizer {
                 .ok_or(Refusal::Malformed)?,
             Detail::Matches { .. } | Detail::Rows | Detail::Ranges => Query::default(),
         };
-        Ok(Self { summarize: summarize.clone(), query, digest_key: digest_key.clone() })
+        let digest_key = digest_key.clone();
+        Ok(Self { summarize: summarize.clone(), query: query.compile(), digest_key })
     }
 
     /// Returns the key with which outlines must have been made.
@@ -102,69 +123,242 @@ impl Summarizer {
 
     /// Returns whether the outline of a row is not enough for this request.
     #[must_use]
-    pub fn needs_object(&self, presence: RowPresence) -> bool {
+    pub fn needs_object(&self, placing: RowPlacing, presence: RowPresence) -> bool {
         // A row of a consistent keyspace is only a vote, and its object says what that is worth.
         let is_undecided = presence == RowPresence::Unknown || self.summarize.has_votes;
-        match self.summarize.detail {
+        match *self.detail_for(placing) {
             Detail::Ranges => false,
             Detail::Rows => is_undecided || self.summarize.above_bytes > 0,
             Detail::Matches { values, .. } => {
-                let reads_content = values || self.query.reads_fields();
+                let reads_content = values || self.query.query().reads_fields();
                 is_undecided || (reads_content && presence == RowPresence::Lasting)
             }
         }
     }
 
-    /// Examines a row, and adds the work of the query to `weight`, in bytes. `object` is read only
-    /// if `needs_object` says so.
-    pub fn examine(&self, outline: RowOutline, object: &Bytes, weight: &mut usize) -> ExaminedRow {
-        let Summarize { detail: Detail::Matches { values, .. }, conflict, wall, has_votes, .. } =
-            self.summarize
-        else {
-            return ExaminedRow { outline, checked: None };
-        };
-
-        let filter = RowFilter { query: &self.query, values, conflict, wall };
-        let checked = if has_votes {
-            filter.check_vote(object, weight)
-        } else if self.needs_object(outline.presence) {
-            Some(filter.check(object, weight))
-        } else if outline.presence == RowPresence::Lasting {
-            Some(Ok(RowMatch::default()))
-        } else {
-            Some(Err(Mismatch::Deleted))
-        };
-        ExaminedRow { outline, checked }
-    }
-
-    /// Returns the response to `scan`. `finished` says whether its range ends with these rows.
+    /// Returns whether the sum of some rows' digests is all that this request needs of them.
+    /// `are_deleted` says that all of them are `RowPresence::Deleted`.
     #[must_use]
-    pub fn response(&self, scan: &PeerScan, rows: &[PageRow<'_>], finished: bool) -> PeerResponse {
-        // The store has limited only the objects, which can be far shorter than their names.
-        let mut names_bytes = 0;
-        let fitting = rows.iter().take_while(|row| {
-            let fits = names_bytes <= scan.bytes_max as usize;
-            names_bytes += row.collection.len() + row.key.len();
-            fits
-        });
-        let count = fitting.count();
-
-        let page = RowsPage {
-            scan,
-            summarizer: self,
-            rows: &rows[..count],
-            finished: finished && count == rows.len(),
-            names: RowNames::default(),
-        };
+    pub const fn takes_sum(&self, are_deleted: bool) -> bool {
         match self.summarize.detail {
-            Detail::Rows => page.by_row(),
-            Detail::Ranges => page.by_range(false),
-            Detail::Matches { .. } => page.by_range(true),
+            Detail::Rows => false,
+            Detail::Ranges => true,
+            Detail::Matches { .. } => are_deleted && !self.summarize.has_votes,
         }
     }
 
+    /// Returns what the request wants to know of one row.
+    fn detail_for(&self, placing: RowPlacing) -> &Detail {
+        let Summarize { detail, confirmed, .. } = &self.summarize;
+        let is_left_out =
+            !placing.is_requested || confirmed.binary_search(&placing.partition).is_ok();
+        if is_left_out && *detail != Detail::Rows { &Detail::Ranges } else { detail }
+    }
+
+    /// Examines a row, and adds the work of the query to `weight`, in bytes. `object` is read only
+    /// if `needs_object` says so.
+    pub fn examine(
+        &self,
+        placing: RowPlacing,
+        outline: RowOutline,
+        object: &Bytes,
+        weight: &mut usize,
+    ) -> ExaminedRun {
+        let bytes = u32::try_from(placing.names_bytes + outline.bytes).unwrap_or(u32::MAX);
+        let mut examined = ExaminedRun {
+            outline,
+            ends_range: placing.ends_range && placing.is_requested,
+            is_checked: false,
+            // Replicas meet different rows beside the requested keys, by what they have flushed.
+            sum: if placing.is_requested { outline.digest.0 } else { 0 },
+            run: RowRun { bytes, ..RowRun::default() },
+        };
+        let Detail::Matches { values, counts, .. } = *self.detail_for(placing) else {
+            examined.run.filtered_count = 1;
+            return examined;
+        };
+
+        let Summarize { conflict, wall, has_votes, .. } = self.summarize;
+        let filter = RowFilter { query: &self.query, values, conflict, wall };
+        let checked = match outline.presence {
+            _ if has_votes => filter.check_vote(object, weight),
+            RowPresence::Unknown => Some(filter.check(object, weight)),
+            RowPresence::Lasting => Some(filter.check_present(object, weight)),
+            RowPresence::Deleted => Some(Err(Mismatch::Deleted)),
+        };
+
+        examined.is_checked = true;
+        let run = &mut examined.run;
+        match checked {
+            Some(Ok(RowMatch { totals, .. })) if counts => {
+                run.found = Some(FoundRow::Counted(1, totals))
+            }
+            Some(Ok(found)) => run.found = Some(FoundRow::Match(found)),
+            None => run.found = Some(FoundRow::Read),
+            Some(Err(Mismatch::Filtered)) => run.filtered_count = 1,
+            Some(Err(Mismatch::Deleted)) => {
+                run.deleted_count = 1;
+                run.deleted_bytes = bytes;
+            }
+        }
+        examined
+    }
+
+    /// Moves the rows of `earlier` into the run that follows it, if the response need not tell them
+    /// apart. Returns whether it did; `earlier` must then be dropped. `page_rows_max` is the limit
+    /// of the request.
+    pub fn absorb(
+        &self,
+        earlier: &mut ExaminedRun,
+        later: &mut ExaminedRun,
+        page_rows_max: usize,
+    ) -> bool {
+        let has_share = RUNS_COUNT_MIN * earlier.run.rows_count() >= page_rows_max;
+        if self.summarize.detail == Detail::Rows || earlier.ends_range || has_share {
+            return false;
+        }
+        // A page ends before such a row, and must have all rows up to there.
+        if earlier.is_too_large() || later.is_too_large() {
+            return false;
+        }
+
+        let run = &mut later.run;
+        match (&mut earlier.run.found, &mut run.found) {
+            (None, _) => {}
+            (found @ Some(FoundRow::Counted(..)), None) => run.found = found.take(),
+            (Some(FoundRow::Counted(count, totals)), Some(FoundRow::Counted(own, own_totals))) => {
+                *own += *count;
+                totals.merge(&self.query.query().aggregates, std::mem::take(own_totals));
+                *own_totals = std::mem::take(totals);
+            }
+            (Some(_), _) => return false,
+        }
+        run.deleted_count += earlier.run.deleted_count;
+        run.filtered_count += earlier.run.filtered_count;
+        run.bytes = run.bytes.saturating_add(earlier.run.bytes);
+        run.deleted_bytes = run.deleted_bytes.saturating_add(earlier.run.deleted_bytes);
+        later.add_sum(earlier.sum);
+        true
+    }
+
+    /// Returns the response to `scan`. `finished` says whether its range ends with these runs.
+    #[must_use]
+    pub fn response(
+        &self,
+        scan: &PeerScan,
+        mut runs: Vec<PageRun<'_>>,
+        mut finished: bool,
+    ) -> PeerResponse {
+        // The store has limited only the objects, which can be far shorter than their names.
+        let mut names_bytes = 0;
+        let beyond = runs.iter().position(|run| {
+            let is_beyond = names_bytes > scan.bytes_max as usize;
+            names_bytes += run.collection.len() + run.key.len();
+            is_beyond
+        });
+        if let Some(count) = beyond {
+            runs.truncate(count);
+            finished = false;
+        }
+
+        match self.summarize.detail {
+            Detail::Rows => self.by_row(&runs, finished),
+            Detail::Ranges | Detail::Matches { .. } => self.by_range(scan, runs, finished),
+        }
+    }
+
+    /// Returns the rows of named keys, each of which is a run of its own.
+    pub fn named_rows(&self, rows: impl Iterator<Item = ExaminedRun>) -> Vec<Option<NamedRow>> {
+        let mut bytes_left = self.summarize.above_bytes as usize;
+        let named = |row: ExaminedRun| {
+            (!row.is_too_large()).then(|| NamedRow {
+                digest: row.outline.digest,
+                run: row.is_checked.then(|| fitted(row.run, &mut bytes_left)),
+            })
+        };
+        rows.map(named).collect()
+    }
+
+    fn by_row(&self, rows: &[PageRun<'_>], finished: bool) -> PeerResponse {
+        let mut names = RowNames::default();
+        let bytes: usize = rows.iter().map(|row| row.examined.run.bytes as usize).sum();
+        if bytes <= self.summarize.above_bytes as usize {
+            let whole = rows.iter().map(|row| {
+                let (collection, key) = names.alloc(&row.collection, row.key);
+                (collection, key, row.object.clone())
+            });
+            return PeerResponse::Rows { rows: whole.collect(), finished };
+        }
+
+        let summaries = rows.iter().map(|row| {
+            let (collection, key) = names.alloc(&row.collection, row.key);
+            let summary = RowSummary {
+                digest: row.examined.outline.digest,
+                bytes: u32::try_from(row.examined.outline.bytes).unwrap_or(u32::MAX),
+                may_be_live: self.may_be_live(row),
+            };
+            (collection, key, summary)
+        });
+        PeerResponse::Summaries { rows: summaries.collect(), finished }
+    }
+
+    fn by_range(&self, scan: &PeerScan, runs: Vec<PageRun<'_>>, finished: bool) -> PeerResponse {
+        let has_runs = self.summarize.detail != Detail::Ranges;
+        let mut names = RowNames::default();
+        let mut bytes_left = self.summarize.above_bytes as usize;
+        let mut ranges = Vec::<RangeSummary>::new();
+        let mut sum = 0_u128;
+        let mut shown = Vec::new();
+
+        // An empty list has a digest, too, to compare with a replica that has rows here.
+        if runs.is_empty() && finished {
+            let digest = self.range_digest(scan, scan.after.as_ref(), None, sum);
+            ranges.push(RangeSummary { last: None, digest, runs: has_runs.then(Vec::new) });
+        }
+
+        let count = runs.len();
+        for (at, PageRun { collection, key, examined, .. }) in runs.into_iter().enumerate() {
+            sum = sum.wrapping_add(examined.sum);
+            if has_runs {
+                let (collection, key) = names.alloc(&collection, key);
+                shown.push((collection, key, fitted(examined.run, &mut bytes_left)));
+            }
+
+            let is_last = at + 1 == count;
+            if examined.ends_range || is_last {
+                let last = (!is_last || !finished).then(|| names.alloc(&collection, key));
+                let after = ranges.last().map_or(&scan.after, |range| &range.last);
+                let digest = self.range_digest(
+                    scan,
+                    after.as_ref(),
+                    last.as_ref(),
+                    std::mem::take(&mut sum),
+                );
+                let runs = has_runs.then(|| std::mem::take(&mut shown));
+                ranges.push(RangeSummary { last, digest, runs });
+            }
+        }
+        PeerResponse::Ranges(ranges)
+    }
+
+    /// Returns the digest of the rows after one name up to the `last`, from the sum of theirs.
+    fn range_digest(
+        &self,
+        scan: &PeerScan,
+        after: Option<&(Bytes, Bytes)>,
+        last: Option<&(Bytes, Bytes)>,
+        sum: u128,
+    ) -> Digest {
+        let place = |(collection, key)| Place { keyspace: scan.keyspace, collection, key };
+        let mut content = sum.to_be_bytes().to_vec();
+        if let Some(last) = last {
+            place(last.clone()).write(&mut content);
+        }
+        Digest::of_encoded(&self.digest_key, &place(after.cloned().unwrap_or_default()), &content)
+    }
+
     /// Returns whether a read can show content if a quorum has this row.
-    fn may_be_live(&self, row: &PageRow<'_>) -> bool {
+    fn may_be_live(&self, row: &PageRun<'_>) -> bool {
         let Summarize { conflict, wall, has_votes, .. } = self.summarize;
         let is_live = match row.examined.outline.presence {
             RowPresence::Deleted => false,
@@ -176,146 +370,30 @@ impl Summarizer {
     }
 }
 
-/// The rows that a store has read for a request.
-struct RowsPage<'a> {
-    scan: &'a PeerScan,
-    summarizer: &'a Summarizer,
-    rows: &'a [PageRow<'a>],
-    finished: bool,
-    names: RowNames,
-}
-
-impl RowsPage<'_> {
-    fn by_row(self) -> PeerResponse {
-        let Self { summarizer, rows, finished, mut names, .. } = self;
-        let bytes: usize = rows.iter().map(PageRow::bytes_count).sum();
-        if bytes <= summarizer.summarize.above_bytes as usize {
-            let whole = rows.iter().map(|row| {
-                let (collection, key) = row.names(&mut names);
-                (collection, key, row.object.clone())
-            });
-            return PeerResponse::Rows { rows: whole.collect(), finished };
-        }
-
-        let summaries = rows.iter().map(|row| {
-            let (collection, key) = row.names(&mut names);
-            let summary = RowSummary {
-                digest: row.examined.outline.digest,
-                bytes: u32::try_from(row.examined.outline.bytes).unwrap_or(u32::MAX),
-                may_be_live: summarizer.may_be_live(row),
-            };
-            (collection, key, summary)
-        });
-        PeerResponse::Summaries { rows: summaries.collect(), finished }
+impl ExaminedRun {
+    /// Adds earlier rows by the sum of their digests; see `Summarizer::takes_sum`.
+    pub const fn add_sum(&mut self, sum: u128) {
+        self.sum = self.sum.wrapping_add(sum);
     }
 
-    fn by_range(mut self, with_runs: bool) -> PeerResponse {
-        let rows = self.rows;
-        let mut ranges = Vec::new();
-        let mut first = 0;
-        let mut bytes_left = self.summarizer.summarize.above_bytes as usize;
-        // Ranges end where the keys say, so that replicas agree on them.
-        for range in rows.split_inclusive(|row| is_boundary(&row.collection, row.key)) {
-            let runs = with_runs.then(|| self.runs(range, &mut bytes_left));
-            ranges.push(self.range(first, first + range.len(), runs));
-            first += range.len();
-        }
-
-        // An empty list has a digest, too, to compare with a replica that has rows here.
-        if rows.is_empty() && self.finished {
-            ranges.push(self.range(0, 0, with_runs.then(Vec::new)));
-        }
-        PeerResponse::Ranges(ranges)
-    }
-
-    /// Divides a range into runs. Each ends at a match, or after its share of the page.
-    fn runs(
-        &mut self,
-        range: &[PageRow<'_>],
-        bytes_left: &mut usize,
-    ) -> Vec<(Bytes, Bytes, RowRun)> {
-        let found = range.iter().filter(|row| !matches!(row.examined.checked, Some(Err(_))));
-        let mut runs = Vec::with_capacity(found.count() + 1);
-        let mut run = RowRun::default();
-        for (at, row) in range.iter().enumerate() {
-            Self::extend(&mut run, row, bytes_left);
-            let has_share = RUNS_COUNT_MIN * run.rows_count() >= self.rows.len();
-            if at + 1 == range.len() || run.found.is_some() || has_share {
-                let (collection, key) = row.names(&mut self.names);
-                runs.push((collection, key, take(&mut run)));
-            }
-        }
-        runs
-    }
-
-    /// Adds a row to a run. A match takes its size from `bytes_left`.
-    fn extend(run: &mut RowRun, row: &PageRow<'_>, bytes_left: &mut usize) {
-        let bytes = u32::try_from(row.bytes_count()).unwrap_or(u32::MAX);
-        run.bytes = run.bytes.saturating_add(bytes);
-        match &row.examined.checked {
-            Some(Ok(found)) if found.bytes_count() <= *bytes_left => {
-                *bytes_left -= found.bytes_count();
-                run.found = Some(FoundRow::Match(found.clone()));
-            }
-            Some(Ok(_)) | None => run.found = Some(FoundRow::Read),
-            Some(Err(Mismatch::Filtered)) => run.filtered_count += 1,
-            Some(Err(Mismatch::Deleted)) => {
-                run.deleted_count += 1;
-                run.deleted_bytes = run.deleted_bytes.saturating_add(bytes);
-            }
-        }
-    }
-
-    /// Returns the summary of the rows `first..end`.
-    fn range(
-        &mut self,
-        first: usize,
-        end: usize,
-        runs: Option<Vec<(Bytes, Bytes, RowRun)>>,
-    ) -> RangeSummary {
-        let rows = self.rows;
-        let ends_list = self.finished && end == rows.len();
-        let last = rows[..end].last().filter(|_| !ends_list).map(|row| row.names(&mut self.names));
-        let before = rows[..first].last().map(|row| row.names(&mut self.names));
-        let (collection, key) = before.or_else(|| self.scan.after.clone()).unwrap_or_default();
-        let after = Place { keyspace: self.scan.keyspace, collection, key };
-
-        // The digest of a row covers its name, so that of the last one covers the upper bound.
-        let mut content = Vec::with_capacity(1 + (end - first) * size_of::<Digest>());
-        content.push(u8::from(last.is_none()));
-        for row in &rows[first..end] {
-            content.extend_from_slice(&row.examined.outline.digest.0.to_be_bytes());
-        }
-        let digest = Digest::of_encoded(&self.summarizer.digest_key, &after, &content);
-        RangeSummary { last, digest, runs }
+    /// Returns whether the last row is too large for a page.
+    #[must_use]
+    pub const fn is_too_large(&self) -> bool {
+        self.outline.bytes > PAGE_OBJECT_BYTES_MAX as usize
     }
 }
 
-impl PageRow<'_> {
-    /// Copies the collection and the key into a response.
-    fn names(&self, names: &mut RowNames) -> (Bytes, Bytes) {
-        names.alloc(&self.collection, self.key)
+/// Takes the size of a run's match from `bytes_left`. A match that does not fit is only named.
+fn fitted(mut run: RowRun, bytes_left: &mut usize) -> RowRun {
+    if let Some(FoundRow::Match(found)) = &run.found {
+        match bytes_left.checked_sub(found.bytes_count()) {
+            Some(rest) => *bytes_left = rest,
+            None => run.found = Some(FoundRow::Read),
+        }
     }
-
-    /// Returns the size of the names and the object.
-    fn bytes_count(&self) -> usize {
-        self.collection.len() + self.key.len() + self.examined.outline.bytes
-    }
+    run
 }
 
-/// Returns whether a row ends a range, by a multiplicative hash. Chosen names can only make ranges
-/// longer or shorter.
-fn is_boundary(collection: &[u8], key: &[u8]) -> bool {
-    let mix = |hash: u64, byte: &u8| {
-        (hash.rotate_left(26) ^ u64::from(*byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-    };
-    collection.iter().chain(key).fold(0, mix) < u64::MAX / RANGE_ROWS_COUNT
-}
-
-/// Rows in an average range. Guess: its digest costs little beside them, and so does sending them
-/// when one differs. Larger ranges need fewer digests, but more rows are read again for each
-/// difference.
-const RANGE_ROWS_COUNT: u64 = 64;
 /// Runs of a response without matches. By them the coordinator sees when to ask for more, and where
 /// a page can end.
 const RUNS_COUNT_MIN: usize = 4;

@@ -165,6 +165,12 @@ fn a_write_is_found_beside_a_wiped_replica() -> bool {
     replicas.find(BY_A) == "x"
 }
 
+fn a_missed_write_to_a_named_row_is_seen() -> bool {
+    let mut replicas = Replicas::new();
+    replicas.put(ALL, "x.a", "1").put(WITHOUT_0, "x.b", "2");
+    replicas.find(r#"{"where": {"a": 1, "b": 2}}"#) == "x"
+}
+
 fn a_replaced_value_is_not_found() -> bool {
     Replicas::new()
         .put(ALL, "x.a", "1")
@@ -448,6 +454,7 @@ scripts! {
     a_quorum_of_replicas_names_the_keys: a_missed_write_is_found needs QuorumNamesKeys;
     a_replica_that_catches_up_names_no_keys: a_write_is_found_beside_a_wiped_replica needs CaughtUpNamesKeys;
     a_named_key_is_read_from_a_quorum: a_replaced_value_is_not_found needs NamedKeysAreRead;
+    a_named_row_counts_only_where_digests_are_equal: a_missed_write_to_a_named_row_is_seen needs NamedRowsAreCompared;
     conditions_are_checked_on_the_merged_row: fields_of_two_replicas_match_together needs OneFieldAtReplicas;
     the_wild_keys_of_every_response_are_read: a_row_that_becomes_wild_is_found needs WildKeysEveryResponse;
     one_lookup_reads_all_indexes_of_an_or: a_row_that_changes_its_branch_is_found needs UnionsAreOneList;

@@ -11,7 +11,8 @@ use shoal_protocol::index::{
 };
 use shoal_protocol::object::{Digest, Versioned};
 use shoal_protocol::peer::{
-    PageRow, PeerScan, RowOutline, RowPresence, SUMMARY_WEIGHT_MAX, Summarizer,
+    ExaminedRun, PageRun, PeerScan, RowOutline, RowPlacing, RowPresence, SUMMARY_WEIGHT_MAX,
+    Summarizer,
 };
 use shoal_protocol::query::{FieldPath, IndexTerms, QueryForm};
 
@@ -45,6 +46,8 @@ struct Cluster {
     requests_count: usize,
     /// The lookups in these requests.
     lookups_count: usize,
+    /// The keys that the last page has read by themselves, at each replica.
+    reads_count: usize,
     /// Round trips of the last page.
     rounds_count: usize,
 }
@@ -76,6 +79,7 @@ impl Cluster {
             remote_bytes: 0,
             requests_count: 0,
             lookups_count: 0,
+            reads_count: 0,
             moved_bytes,
             rounds_count,
         }
@@ -150,6 +154,7 @@ impl Cluster {
         self.remote_bytes = 0;
         self.requests_count = 0;
         self.lookups_count = 0;
+        self.reads_count = 0;
         self.rounds_count = 0;
         loop {
             let mut requests: Vec<OutgoingRequest<u8>> = Vec::new();
@@ -169,6 +174,7 @@ impl Cluster {
                 self.moved_bytes += response.shown_bytes();
                 self.remote_bytes += if sent.to.0 == 1 { 0 } else { response.shown_bytes() };
                 self.requests_count += usize::from(sent.request.place().is_none());
+                self.reads_count += usize::from(matches!(sent.request, ReplicaRequest::Get { .. }));
                 if let PeerResponse::Batch(lists) = &response {
                     self.lookups_count += lists.len();
                 } else if matches!(sent.request, ReplicaRequest::Lookup(_)) {
@@ -222,7 +228,7 @@ impl Cluster {
             return if self.building.contains(&node) || is_damaged {
                 PeerResponse::Refused(Refusal::NotIndexed)
             } else {
-                self.lookup(lookup)
+                self.lookup(node, lookup)
             };
         }
         let place = request.place().unwrap();
@@ -242,7 +248,8 @@ impl Cluster {
     }
 
     fn scan(&self, node: u64, scan: &PeerScan) -> PeerResponse {
-        let mut all: Vec<_> = self.rows.get(&scan.partition.index).into_iter().flatten().collect();
+        let partitions = scan.each_partition().filter_map(|each| self.rows.get(&each.index));
+        let mut all: Vec<_> = partitions.flatten().collect();
         all.retain(|(at, _)| scan.collection.as_ref().is_none_or(|collection| *collection == at.0));
         all.retain(|(at, _)| {
             scan.after
@@ -253,33 +260,78 @@ impl Cluster {
             scan.from.iter().all(|from| *from <= at.1) && scan.to.iter().all(|to| at.1 < *to)
         });
         all.retain(|(at, _)| !self.missed.contains(&(node, at.1.clone())));
+        all.sort();
         if scan.reverse {
             all.reverse();
         }
 
         let digest_key = &self.scene.digest_key;
         let summarizer = Summarizer::new(scan.summarize.as_ref().unwrap(), digest_key).unwrap();
-        let mut examined = Vec::new();
+        let rows_max = scan.rows_max as usize;
+        let mut runs = Vec::<PageRun<'_>>::new();
+        let mut rows_count = 0;
         let mut bytes = 0;
         let mut weight = 0;
-        for ((collection, key), object) in all.iter().take(scan.rows_max as usize) {
+        for ((collection, key), object) in all.iter().take(rows_max) {
             if bytes >= scan.bytes_max || weight >= SUMMARY_WEIGHT_MAX {
                 break;
             }
+            rows_count += 1;
             bytes += object.len() as u32;
             let place =
                 Place { keyspace: scan.keyspace, collection: collection.clone(), key: key.clone() };
-            let digest = Digest::of_encoded(digest_key, &place, object);
-            let outline =
-                RowOutline { digest, bytes: object.len(), presence: RowPresence::Unknown };
-            examined.push(summarizer.examine(outline, object, &mut weight));
+            let mut examined = self.examine(&summarizer, &place, object, &mut weight);
+            runs.pop_if(|earlier| {
+                summarizer.absorb(&mut earlier.examined, &mut examined, rows_max)
+            });
+            runs.push(PageRun { collection: collection[..].into(), key, object, examined });
         }
+        summarizer.response(scan, runs, rows_count == all.len())
+    }
 
+    fn examine(
+        &self,
+        summarizer: &Summarizer,
+        place: &Place,
+        object: &Bytes,
+        weight: &mut usize,
+    ) -> ExaminedRun {
+        let digest_of = |object| Digest::of_encoded(&self.scene.digest_key, place, object);
+        let placing = RowPlacing {
+            partition: place.partition(CLASS).index,
+            names_bytes: place.collection.len() + place.key.len(),
+            is_requested: true,
+            ends_range: digest_of(&[]).0 % 64 == 0,
+        };
+        let outline = RowOutline {
+            digest: digest_of(object),
+            bytes: object.len(),
+            presence: RowPresence::Unknown,
+        };
+        summarizer.examine(placing, outline, object, weight)
+    }
+
+    /// Adds the rows of its entries to a page, which ends with the last one that fits.
+    fn add_rows(&self, node: u64, lookup: &PeerLookup, page: &mut IndexPage) {
+        let Some(wanted) = &lookup.rows else { return };
+        let summarizer = Summarizer::new(&wanted.summarize, &self.scene.digest_key).unwrap();
         let mut rows = Vec::new();
-        for (((collection, key), object), examined) in all.iter().zip(&examined) {
-            rows.push(PageRow { collection: collection[..].into(), key, object, examined });
+        let mut bytes = 0;
+        for IndexEntry { collection, key, .. } in page.entries.clone() {
+            if bytes >= wanted.bytes_max as usize {
+                break;
+            }
+            let is_missed = self.missed.contains(&(node, key.clone()));
+            let place = Place { keyspace: lookup.keyspace, collection, key };
+            let at = (place.collection.clone(), place.key.clone());
+            let Some(object) = self.rows[&place.partition(CLASS).index].get(&at) else { return };
+            let object = if is_missed { Object::default().encode() } else { object.clone() };
+            bytes += object.len();
+            rows.push(self.examine(&summarizer, &place, &object, &mut 0));
         }
-        summarizer.response(scan, &rows, rows.len() == all.len())
+        page.finished &= rows.len() == page.entries.len();
+        page.entries.truncate(rows.len());
+        page.rows = summarizer.named_rows(rows.into_iter());
     }
 
     /// Returns the entries that a lookup asks of one index, without their prefixes.
@@ -310,7 +362,7 @@ impl Cluster {
         found
     }
 
-    fn lookup(&self, lookup: &PeerLookup) -> PeerResponse {
+    fn lookup(&self, node: u64, lookup: &PeerLookup) -> PeerResponse {
         let mut found: BTreeSet<IndexEntry> =
             lookup.indexes.iter().flat_map(|index| self.entries_of(lookup, index)).collect();
         let mut is_over_limit = false;
@@ -334,7 +386,9 @@ impl Cluster {
             .as_ref()
             .filter(|_| !is_over_limit)
             .map(|keys| keys.iter().map(|key| ("c".into(), (*key).into())).collect());
-        PeerResponse::Entries(IndexPage { entries, finished, wild, searched_count: 0 })
+        let mut page = IndexPage { entries, finished, wild, searched_count: 0, rows: Vec::new() };
+        self.add_rows(node, lookup, &mut page);
+        PeerResponse::Entries(page)
     }
 }
 

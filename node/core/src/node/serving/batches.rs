@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::id::RequestId;
 use shoal_protocol::index::{ByKey, IndexEntry, IndexPage, LOOKUP_BYTES_MAX, PeerLookup};
-use shoal_protocol::peer::{ListRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::peer::{ListRequest, NamedRow, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
 use crate::node::step::StepContext;
@@ -48,6 +48,7 @@ struct MergedList {
     /// The limits and the order of the lookup.
     entries_max: usize,
     searched_max: u32,
+    rows_bytes_max: usize,
     reverse: bool,
 }
 
@@ -82,6 +83,10 @@ impl Node {
                         response: None,
                         entries_max: lookup.entries_max as usize,
                         searched_max: lookup.by_key.as_ref().map_or(0, ByKey::searched_max),
+                        rows_bytes_max: lookup
+                            .rows
+                            .as_ref()
+                            .map_or(0, |rows| rows.bytes_max as usize),
                         reverse: lookup.reverse,
                     }
                 }
@@ -198,26 +203,31 @@ impl MergedList {
     }
 
     /// Merges two pages into one that has no gaps and keeps the limits of a lookup.
-    fn merge(&self, a: IndexPage, b: IndexPage) -> IndexPage {
+    fn merge(&self, mut a: IndexPage, mut b: IndexPage) -> IndexPage {
         let order = |a: &IndexEntry, b: &IndexEntry| if self.reverse { b.cmp(a) } else { a.cmp(b) };
 
         // Beyond the last entry of an unfinished page, entries of its partitions may be missing.
         let unfinished = [&a, &b].into_iter().filter(|page| !page.finished);
         let end = unfinished.filter_map(|page| page.entries.last().cloned()).min_by(order);
-        let mut entries = a.entries;
-        entries.extend(b.entries);
-        entries.sort_by(order);
+        let mut entries: Vec<_> = a.take_entries().chain(b.take_entries()).collect();
+        entries.sort_by(|(a, _), (b, _)| order(a, b));
 
-        // Cut the page at that end, and at the limits for entries and bytes.
+        // Cut the page at that end, and at the limits for entries and bytes. Like a part, the page
+        // has the row with which it reaches its limit.
         let all_count = entries.len();
         let mut bytes = 0;
+        let mut rows_bytes = 0;
         let reached_count = entries
-            .partition_point(|entry| end.as_ref().is_none_or(|end| order(entry, end).is_le()));
+            .partition_point(|(entry, _)| end.as_ref().is_none_or(|end| order(entry, end).is_le()));
         entries.truncate(reached_count.min(self.entries_max.max(1)));
-        entries.retain(|entry| {
+        entries.retain(|(entry, row)| {
+            let has_room = rows_bytes <= self.rows_bytes_max;
             bytes += entry.bytes_count();
-            bytes <= LOOKUP_BYTES_MAX
+            rows_bytes += row.as_ref().map_or(0, NamedRow::shown_bytes);
+            has_room && bytes <= LOOKUP_BYTES_MAX
         });
+        let (entries, mut rows): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
+        while rows.pop_if(|row| row.is_none()).is_some() {}
 
         // Each further page by key would repeat the search, so its limit holds for all parts
         // together.
@@ -228,14 +238,16 @@ impl MergedList {
             entries,
             wild: wild.map(|(a, b)| a.into_iter().chain(b).collect()),
             searched_count,
+            rows,
         }
     }
 }
 
-/// Searches of an index in one part. Guess: less than a millisecond in the cache, and tens of them
-/// on a cold disk. With fewer, a query pays the overhead of more parts; with more, other reads wait
+/// Searches of an index in one part. One range of all partitions fits. Guess: a millisecond in the
+/// cache, and tens of them on a cold disk.
+/// With fewer, a query pays the overhead of more parts; with more, other reads wait
 /// longer behind one.
-const PART_SEARCHES_COUNT: usize = 256;
+const PART_SEARCHES_COUNT: usize = 512;
 /// Bytes of the wild keys in a batch: more than the longest names of as many rows as a page reads.
 const WILD_BYTES_MAX: usize = 8 * LOOKUP_BYTES_MAX;
 
@@ -253,6 +265,7 @@ mod tests {
             finished,
             wild: Some(Vec::new()),
             searched_count: 0,
+            rows: Vec::new(),
         })
     }
 
@@ -267,7 +280,7 @@ mod tests {
             (false, [refusal(), page("a", true)], refusal()),
             (false, [page("a", true), refusal()], refusal()),
         ] {
-            let mut list = MergedList { response: None, entries_max: 4, searched_max: 0, reverse };
+            let mut list = MergedList { entries_max: 4, reverse, ..MergedList::default() };
             for part in parts {
                 list.add(part);
             }
@@ -282,6 +295,7 @@ mod tests {
             finished: true,
             wild: Some(Vec::new()),
             searched_count,
+            rows: Vec::new(),
         };
         let list = MergedList { searched_max: 10, ..MergedList::default() };
         assert_eq!(list.merge(part(5), part(5)), part(10));

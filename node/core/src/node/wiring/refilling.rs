@@ -163,6 +163,7 @@ mod tests {
             to: None,
             summarize: None,
             subtree: None,
+            further: Vec::new(),
         };
         let told =
             rig.node.with_refill_count(PeerRequest::Replica(ReplicaRequest::Scan(Box::new(scan))));

@@ -3,7 +3,7 @@
 //!
 //! Differing objects are merged, and each replica is sent what it lacks (read repair). A replica
 //! can also send only a *summary*: the row's digest and size, and whether it has content. Summaries
-//! decide only if they are equal. An entry of an index decides nothing.
+//! decide only if they are equal, and so do the digests that come with the entries of an index.
 //!
 //! Invariants: conditions are checked on the merged object, or on a copy that a quorum has. In a
 //! consistent keyspace, a Paxos read decides unless a majority has voted for that copy.
@@ -12,7 +12,9 @@ use bytes::Bytes;
 use shoal_protocol::client::Got;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::object::Object;
-use shoal_protocol::peer::{ApplyCause, Mismatch, ReplicaRequest, RowFilter, RowMatch, RowSummary};
+use shoal_protocol::peer::{
+    ApplyCause, Mismatch, NamedRow, ReplicaRequest, RowFilter, RowMatch, RowRun, RowSummary,
+};
 use shoal_protocol::time::WallTime;
 
 use super::STEP_WEIGHT_MAX;
@@ -36,8 +38,8 @@ pub(super) enum Content {
     /// Canonical bytes.
     Object(Bytes),
     Summary(RowSummary),
-    /// An index names the row.
-    Entry,
+    /// An index names the row. The replica may have added what it has at the key.
+    Entry(Option<NamedRow>),
     /// The object is too large for a page.
     TooLarge,
 }
@@ -141,7 +143,7 @@ impl Examiner<'_, '_> {
         match content {
             Content::Object(object) => Object::is_absent_in(object, conflict, wall).unwrap_or(true),
             Content::Summary(summary) => !summary.may_be_live,
-            Content::Entry | Content::TooLarge => false,
+            Content::Entry(_) | Content::TooLarge => false,
         }
     }
 
@@ -222,13 +224,30 @@ impl Examiner<'_, '_> {
 }
 
 const fn row_filter(selection: &Selection, wall: WallTime) -> RowFilter<'_> {
-    let Selection { info, scan, query, .. } = selection;
-    RowFilter { query, values: scan.values, conflict: info.spec.conflict(), wall }
+    let Selection { info, scan, compiled, .. } = selection;
+    RowFilter { query: compiled, values: scan.values, conflict: info.spec.conflict(), wall }
 }
 
 impl RowCopies {
     pub(super) fn contents(&self) -> impl Iterator<Item = &Content> {
         self.shown.iter().filter_map(|(_, content)| content.as_ref())
+    }
+
+    /// Takes the row that one replica has sent with its entry, if all have sent the same digest.
+    /// That is a quorum read of the key.
+    pub(super) fn take_agreed_run(&mut self) -> Option<RowRun> {
+        let digest_of = |content: &Option<Content>| match content {
+            Some(Content::Entry(row)) => row.as_ref().map(|row| row.digest),
+            Some(Content::Object(_) | Content::Summary(_) | Content::TooLarge) | None => None,
+        };
+        let mut digests = self.shown.iter().map(|(_, content)| digest_of(content));
+        let first = digests.next()?;
+        if !digests.all(|digest| digest == first) && !Rule::NamedRowsAreCompared.is_broken() {
+            return None;
+        }
+        self.shown.iter_mut().find_map(|(_, content)| {
+            if let Some(Content::Entry(Some(row))) = content { row.run.take() } else { None }
+        })
     }
 
     /// Returns the bytes that a replica has read for this row, with its names.
@@ -250,7 +269,11 @@ impl Content {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.object().map_or(0, Bytes::len)
+        match self {
+            Self::Object(object) => object.len(),
+            Self::Entry(row) => row.as_ref().map_or(0, NamedRow::shown_bytes),
+            Self::Summary(_) | Self::TooLarge => 0,
+        }
     }
 }
 

@@ -212,7 +212,8 @@ impl Feeds {
             } else {
                 let responses =
                     self.feeds.values_mut().map(|feed| std::mem::take(&mut feed.ranges)).collect();
-                self.comparison.compare(selection, responses);
+                let is_alone = selection.partitions.len() == 1 + self.list.further.len();
+                self.comparison.compare(selection, responses, is_alone);
             }
             self.clear();
         }
@@ -326,11 +327,11 @@ fn rows_of(
         ))
     } else if let PeerResponse::TooLarge { collection, key, .. } = response {
         Some((vec![(at(collection, key), Content::TooLarge)], false))
-    } else if let PeerResponse::Entries(page) = response {
-        let row = |IndexEntry { term, collection, key }| {
-            (selection.position(term, collection, key), Content::Entry)
+    } else if let PeerResponse::Entries(mut page) = response {
+        let row = |(IndexEntry { term, collection, key }, row)| {
+            (selection.position(term, collection, key), Content::Entry(row))
         };
-        Some((page.entries.into_iter().map(row).collect(), page.finished))
+        Some((page.take_entries().map(row).collect(), page.finished))
     } else {
         None
     }

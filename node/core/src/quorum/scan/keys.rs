@@ -45,6 +45,10 @@ impl KeyFilter {
         Self { tests, named }
     }
 
+    pub(super) const fn is_empty(&self) -> bool {
+        self.tests.is_empty()
+    }
+
     pub(super) fn admits(&self, key: &[u8]) -> bool {
         self.tests.iter().all(|test| test.admits_key(key))
     }

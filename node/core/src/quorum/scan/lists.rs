@@ -1,9 +1,8 @@
 //! The lists of a plan, and the requests for them.
 //!
-//! A *list* is a sorted sequence that the walk reads from a quorum. The rows of each partition are
-//! a list, and so is each row that a query names. The indexes of a plan have one list for all
-//! partitions with the same replicas, which saves requests. On 24 nodes that still gives about 200
-//! lists, so the walk first tries one list for each node (`Grouping`).
+//! A *list* is a sorted sequence that the walk reads from a quorum: the rows or the index entries of
+//! all partitions with the same replicas, or one row that a query names. On 24 nodes that still
+//! gives about 200 lists, so the walk of an index first tries one list for each node (`Grouping`).
 //!
 //! A list takes several responses, and writes go on between them. A row would be missed if it moved
 //! from a part that is still to come into one that was read. So all indexes of a plan share a list,
@@ -15,16 +14,18 @@
 //! Source: docs/design/queries.md#across-a-keyspace.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use shoal_protocol::access::SEPARATORS;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::index::{ByKey, IndexEntry, IndexRanges, LookupRange, PeerLookup};
-use shoal_protocol::peer::{Detail, ListRequest, PeerScan, Summarize};
+use shoal_protocol::peer::{Detail, ExamineNamed, ListRequest, PeerScan, Summarize};
 use shoal_protocol::query::TermRange;
 use shoal_protocol::time::WallTime;
 
+use super::feeds::Feeds;
 use super::keys::successor;
 use super::plan::{IndexAccess, QueryPlan, is_one_term};
 use super::selection::{Position, Selection};
@@ -41,13 +42,16 @@ pub(super) struct List {
     source: usize,
     /// The only node that is asked, if the list is one of `Grouping::Node`.
     pub(super) reader: Option<NodeId>,
+    /// The partitions, in ascending order, whose matches another node finds than that reader.
+    pub(super) confirmed: Vec<u16>,
 }
 
-/// Which partitions share a list of an index. A walk begins with the first way, and moves to the
-/// next one if a list fails.
+/// Which partitions share a list. A walk begins with the first way, and moves to the next one if a
+/// list fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Grouping {
-    /// All that are read from one node. No other node can stand in for such a list.
+    /// All that are read from one node. No other node can stand in for such a list. Only an index
+    /// has these lists; for rows it is the same as `ReplicaSet`.
     #[default]
     Node,
     /// All with the same replicas. Any quorum of these can serve the list.
@@ -67,6 +71,18 @@ pub(super) struct Portion {
     pub(super) detail: Detail,
     /// Whether the replica is this node's own.
     pub(super) is_local: bool,
+    /// The number of lists that share the page.
+    pub(super) lists_count: usize,
+    /// The limit for the rows that come with the entries of an index; `None` if there are to be
+    /// none.
+    pub(super) named_bytes_max: Option<u32>,
+}
+
+impl List {
+    /// Returns the indexes of all partitions.
+    pub(super) fn partitions(&self) -> impl Iterator<Item = u16> {
+        std::iter::once(self.partition.index).chain(self.further.iter().copied())
+    }
 }
 
 impl QueryPlan {
@@ -79,8 +95,13 @@ impl QueryPlan {
         grouping: Grouping,
     ) -> Vec<List> {
         let class = selection.info.spec.class;
-        let single =
-            |partition, source| List { partition, further: Vec::new(), source, reader: None };
+        let single = |partition, source| List {
+            partition,
+            further: Vec::new(),
+            source,
+            reader: None,
+            confirmed: Vec::new(),
+        };
         if let Some((collection, keys)) = selection.named_keys().filter(|_| !self.has_index()) {
             let lists = keys.iter().enumerate().map(|(source, key)| {
                 let place = Place {
@@ -96,10 +117,7 @@ impl QueryPlan {
         }
 
         let lists = selection.partitions.clone().map(|index| single(Partition { class, index }, 0));
-        if !self.has_index() {
-            return lists.collect();
-        }
-        if self.indexes.iter().all(|access| access.ranges.is_empty()) {
+        if self.has_index() && self.indexes.iter().all(|access| access.ranges.is_empty()) {
             return Vec::new();
         }
         let lists: Vec<List> = if grouping == Grouping::Partition || lists.len() == 1 {
@@ -107,7 +125,7 @@ impl QueryPlan {
         } else {
             by_replicas(cluster, selection.scope(), lists)
         };
-        if Rule::UnionsAreOneList.is_broken() {
+        if self.has_index() && Rule::UnionsAreOneList.is_broken() {
             let of = |source| lists.iter().map(move |list| List { source, ..list.clone() });
             return (0..self.indexes.len())
                 .filter(|at| !self.indexes[*at].ranges.is_empty())
@@ -152,7 +170,7 @@ impl QueryPlan {
             .map(|access| self.ranges_after(selection, access, after));
         ListRequest::Lookup(Box::new(PeerLookup {
             class: list.partition.class,
-            partitions: [&[list.partition.index][..], &list.further[..]].concat(),
+            partitions: list.partitions().collect(),
             keyspace: selection.scan.keyspace,
             indexes: indexes.collect(),
             collection: selection.top_collection().cloned().unwrap_or_default(),
@@ -160,6 +178,14 @@ impl QueryPlan {
             entries_max: portion.rows_max.min(portion.bytes_max.div_ceil(ENTRY_BYTES)),
             below: selection.scan.scope.root().is_some(),
             by_key,
+            rows: portion.named_bytes_max.map(|bytes_max| {
+                // The last row can exceed the limit. If it does so by much, it is only named.
+                let above_bytes = bytes_max.saturating_mul(2);
+                ExamineNamed {
+                    summarize: summarize(selection, list, portion, above_bytes),
+                    bytes_max,
+                }
+            }),
         }))
     }
 
@@ -223,26 +249,32 @@ fn by_replicas(
     joined.into_values().collect()
 }
 
-/// Regroups the lists of an index, each with the quorum of replicas that would be asked for it,
-/// into one list for each of these nodes.
+/// Regroups the lists of an index, each with the replicas that would be asked for it, into one list
+/// for each of these nodes.
 ///
-/// That is sound because the entries of replicas are only united, and never compared: each key that
-/// any of them names gets a quorum read.
-pub(super) fn by_node<'a>(
-    lists: impl Iterator<Item = (&'a List, impl Iterator<Item = NodeId>)>,
-) -> Vec<List> {
+/// That is sound because the entries of replicas are united, and only those of one key are compared.
+pub(super) fn by_node(me: NodeId, lists: &[Feeds]) -> Vec<List> {
     let readers_max =
         if Rule::QuorumOfNodesListsEachPartition.is_broken() { 1 } else { usize::MAX };
     let mut joined = BTreeMap::<(usize, NodeId), List>::new();
-    for (list, quorum) in lists {
-        for node in quorum.take(readers_max) {
-            if let Some(own) = joined.get_mut(&(list.source, node)) {
-                own.further.push(list.partition.index);
-                own.further.extend_from_slice(&list.further);
-            } else {
-                joined.insert((list.source, node), List { reader: Some(node), ..list.clone() });
+    for feeds in lists {
+        let list = &feeds.list;
+        for &node in feeds.feeds.keys().take(readers_max) {
+            let own = match joined.entry((list.source, node)) {
+                Entry::Vacant(entry) => entry.insert(List { reader: Some(node), ..list.clone() }),
+                Entry::Occupied(entry) => {
+                    let own = entry.into_mut();
+                    own.further.extend(list.partitions());
+                    own
+                }
+            };
+            if feeds.evaluator(me) != Some(node) {
+                own.confirmed.extend(list.partitions());
             }
         }
+    }
+    for list in joined.values_mut() {
+        list.confirmed.sort_unstable();
     }
     joined.into_values().collect()
 }
@@ -289,42 +321,36 @@ fn scan_request(
     after: Option<&IndexEntry>,
     portion: Portion,
 ) -> PeerScan {
-    let Portion { rows_max, bytes_max, wall, detail, is_local } = portion;
+    let Portion { rows_max, bytes_max, is_local, lists_count, .. } = portion;
     let scan = &selection.scan;
-    let partitions_count = selection.partitions.len();
     let named = selection.named_keys().map(|(_, keys)| &keys[list.source]);
     // Objects above `above_bytes` are only summarized. That is all of them if the page needs no
-    // values. It also pays for a short page over many partitions: most of these have no row in it,
+    // values. It also pays for a short page over many lists: most of these have no row in it,
     // so reading its rows afterwards moves fewer bytes.
-    let is_short =
-        (scan.limit as usize) < partitions_count / 2 && (!is_local || detail == Detail::Rows);
+    let is_short = (scan.limit as usize) < lists_count / 2
+        && named.is_none()
+        && (!is_local || portion.detail == Detail::Rows);
     let above_bytes = if !selection.query.reads_fields()
         && selection.pinned.is_none()
         && (!scan.values || is_short)
     {
         0
-    } else if partitions_count > 1 || named.is_some() {
+    } else if lists_count > 1 {
         // A response has at least one row, and there is no memory for a large one from each list.
         bytes_max / 2 * 3
     } else {
         u32::MAX
     };
-    let conflict = selection.info.spec.conflict();
-    let has_votes = selection.has_votes();
 
-    // Over several collections a range of keys is a filter, with which a replica could pass over
-    // any number of rows for one response. So the coordinator applies that filter.
-    let range = selection
-        .collection
-        .as_ref()
-        .map(|_| (scan.prefix.clone(), scan.from.clone(), scan.to.clone()));
-    let (prefix, from, to) = range.unwrap_or_default();
-    let (from, to) = named.map_or((from, to), |key| (Some(key.clone()), Some(successor(key))));
+    let (from, to) = match named {
+        Some(key) => (Some(key.clone()), Some(successor(key))),
+        None => (scan.from.clone(), scan.to.clone()),
+    };
     PeerScan {
         partition: list.partition,
         keyspace: scan.keyspace,
         collection: selection.collection.clone(),
-        prefix,
+        prefix: scan.prefix.clone(),
         after: after.map(|after| (after.collection.clone(), after.key.clone())),
         reverse: scan.reverse,
         keys_only: false,
@@ -332,8 +358,20 @@ fn scan_request(
         bytes_max,
         from,
         to,
-        summarize: Some(Summarize { detail, above_bytes, conflict, has_votes, wall }),
+        summarize: Some(summarize(selection, list, portion, above_bytes)),
         subtree: scan.scope.root().cloned(),
+        further: list.further.clone(),
+    }
+}
+
+fn summarize(selection: &Selection, list: &List, portion: Portion, above_bytes: u32) -> Summarize {
+    Summarize {
+        detail: portion.detail,
+        above_bytes,
+        conflict: selection.info.spec.conflict(),
+        has_votes: selection.has_votes(),
+        wall: portion.wall,
+        confirmed: list.confirmed.clone(),
     }
 }
 

@@ -67,14 +67,18 @@ impl Comparison {
         self.has_ended || !self.decided.is_empty()
     }
 
-    /// Takes the responses of a quorum to requests that have begun at `after`.
-    pub(super) fn compare(&mut self, selection: &Selection, responses: Vec<Vec<RangeSummary>>) {
+    /// Takes the responses of a quorum to requests that have begun at `after`. `is_alone` says that
+    /// the list has all partitions.
+    pub(super) fn compare(
+        &mut self,
+        selection: &Selection,
+        responses: Vec<Vec<RangeSummary>>,
+        is_alone: bool,
+    ) {
         self.add_ranges(selection, responses);
         // Feeds cannot ask for digests while they read a gap. At the end of a last gap, all other
         // lists would wait for them.
-        if selection.partitions.len() > 1
-            && self.ranges.pop_back_if(|range| range.runs.is_none()).is_some()
-        {
+        if !is_alone && self.ranges.pop_back_if(|range| range.runs.is_none()).is_some() {
             self.ranges.push_back(ComparedRange::REST);
         }
         if self.ranges.front().is_some_and(|range| range.runs.is_some()) {

@@ -21,6 +21,8 @@ use crate::quorum::ClusterView;
 #[derive(Debug, Default)]
 pub(super) struct Results {
     objects: SortedMatches,
+    /// The rows that `objects` stand for.
+    count: usize,
     bytes: usize,
     /// The last position that the page can have, once it is full.
     end: Option<Position>,
@@ -31,12 +33,20 @@ pub(super) struct Results {
     left_out: Option<(Position, bool)>,
 }
 
+/// What a page has at one position.
+#[derive(Debug)]
+pub(super) struct Matches {
+    pub(super) found: RowMatch,
+    /// More than 1 if a replica has counted the matches of a run.
+    pub(super) count: usize,
+}
+
 impl Results {
     /// Adds a row, and drops the last ones beyond the limits. The first row may have any size.
     pub(super) fn insert(
         &mut self,
         position: Position,
-        object: RowMatch,
+        object: Matches,
         count_max: usize,
         bytes_max: usize,
     ) {
@@ -45,14 +55,15 @@ impl Results {
             return;
         }
         self.bytes += bytes_of(&position, &object);
-        self.objects.insert(position, object);
-        if self.len() < count_max && self.bytes < bytes_max {
+        self.count += object.count;
+        if let Some(replaced) = self.objects.insert(position, object) {
+            self.count -= replaced.count;
+        }
+        if self.count < count_max && self.bytes < bytes_max {
             return;
         }
-        while (self.len() > count_max || (self.len() > 1 && self.bytes > bytes_max))
-            && let Some((position, object)) = self.objects.pop_last()
-        {
-            self.bytes -= bytes_of(&position, &object);
+        while self.objects.len() > 1 && (self.count > count_max || self.bytes > bytes_max) {
+            self.drop_last();
             self.has_more = true;
         }
         self.end = self.objects.last().cloned();
@@ -67,10 +78,8 @@ impl Results {
                 return;
             }
             // Reads end in any order, so later rows can be here already.
-            while self.objects.last().is_some_and(|last| *last >= position)
-                && let Some((later, object)) = self.objects.pop_last()
-            {
-                self.bytes -= bytes_of(&later, &object);
+            while self.objects.last().is_some_and(|last| *last >= position) {
+                self.drop_last();
             }
             self.end = Some(position.clone());
         }
@@ -79,8 +88,15 @@ impl Results {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.objects.len()
+    fn drop_last(&mut self) {
+        if let Some((position, object)) = self.objects.pop_last() {
+            self.bytes -= bytes_of(&position, &object);
+            self.count -= object.count;
+        }
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.count
     }
 
     /// Returns whether no row beyond `frontier` can be part of the page.
@@ -106,10 +122,10 @@ impl Results {
         let mut totals = Subtotals::default();
         let mut sealer = ContextSealer::default();
         rows.reserve(if selection.is_count { 0 } else { self.objects.len() });
-        for (position, found) in
+        for (position, Matches { found, count: own_count }) in
             self.objects.into_ascending().take_while(|(position, _)| is_within(position))
         {
-            count += 1;
+            count += u32::try_from(own_count).unwrap_or(u32::MAX);
             if selection.is_count {
                 totals.merge(&query.aggregates, found.totals);
                 continue;
@@ -138,18 +154,19 @@ impl Results {
 /// insertion into a tree.
 #[derive(Debug, Default)]
 struct SortedMatches {
-    tree: BTreeMap<Position, RowMatch>,
+    tree: BTreeMap<Position, Matches>,
     /// In ascending order, and all beyond those of `tree`.
-    appended: Vec<(Position, RowMatch)>,
+    appended: Vec<(Position, Matches)>,
 }
 
 impl SortedMatches {
-    fn insert(&mut self, position: Position, found: RowMatch) {
+    fn insert(&mut self, position: Position, found: Matches) -> Option<Matches> {
         if self.last().is_none_or(|last| *last < position) {
             self.appended.push((position, found));
+            None
         } else {
             self.tree.extend(self.appended.drain(..));
-            self.tree.insert(position, found);
+            self.tree.insert(position, found)
         }
     }
 
@@ -162,15 +179,15 @@ impl SortedMatches {
         appended.or_else(|| self.tree.keys().next_back())
     }
 
-    fn pop_last(&mut self) -> Option<(Position, RowMatch)> {
+    fn pop_last(&mut self) -> Option<(Position, Matches)> {
         self.appended.pop().or_else(|| self.tree.pop_last())
     }
 
-    fn into_ascending(self) -> impl Iterator<Item = (Position, RowMatch)> {
+    fn into_ascending(self) -> impl Iterator<Item = (Position, Matches)> {
         self.tree.into_iter().chain(self.appended)
     }
 }
 
-fn bytes_of(position: &Position, object: &RowMatch) -> usize {
-    position.entry.collection.len() + position.entry.key.len() + object.bytes_count()
+fn bytes_of(position: &Position, object: &Matches) -> usize {
+    position.entry.collection.len() + position.entry.key.len() + object.found.bytes_count()
 }

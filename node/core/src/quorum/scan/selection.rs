@@ -16,7 +16,9 @@ use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition};
 use shoal_protocol::index::{Index, IndexEntry, IndexId, IndexStage};
-use shoal_protocol::query::{FIELD_PATH_BYTES_MAX, FieldPath, Query, TERM_KEY_BYTES_MAX};
+use shoal_protocol::query::{
+    CompiledQuery, FIELD_PATH_BYTES_MAX, FieldPath, Query, TERM_KEY_BYTES_MAX,
+};
 
 use super::keys::KeyFilter;
 use crate::quorum::{CONFIRMED_ROWS_MAX, ClusterView, Scope, Tally, backup, validate};
@@ -30,6 +32,7 @@ pub(super) struct Selection {
     /// Its `reverse` is that of the first page, so that a row with several terms keeps its position
     /// on the way back.
     pub(super) query: Query,
+    pub(super) compiled: CompiledQuery,
     keys: KeyFilter,
     pub(super) is_count: bool,
     /// The indexes of the partitions in the scope.
@@ -107,14 +110,26 @@ impl Selection {
         }
         let keys = KeyFilter::new(query.take_key_tests(), &mut scan);
 
-        let mut selection =
-            Self { info, scan, query, keys, is_count, partitions, collection, after: None, pinned };
+        let mut selection = Self {
+            info,
+            scan,
+            query,
+            compiled: CompiledQuery::default(),
+            keys,
+            is_count,
+            partitions,
+            collection,
+            after: None,
+            pinned,
+        };
         selection.after = selection
             .scan
             .cursor
             .clone()
             .map(|cursor| selection.read_cursor(&cursor))
             .transpose()?;
+        // The cursor decides the direction of the query.
+        selection.compiled = selection.query.compile();
         Ok(selection)
     }
 
@@ -213,6 +228,12 @@ impl Selection {
             && self.scan.scope.root().is_none_or(|root| is_within(root, collection))
             && self.scan.selects(key)
             && self.keys.admits(key)
+    }
+
+    /// Returns whether the result needs only the number and the aggregates of the rows that a
+    /// replica finds. Conditions on the key are checked by the coordinator.
+    pub(super) fn takes_counts(&self) -> bool {
+        self.is_count && self.is_by_key() && self.keys.is_empty()
     }
 
     /// Returns the only collection, or the root of the subtree.
@@ -336,6 +357,7 @@ pub fn rewrite_scan_cursor(bytes: &[u8], info: KeyspaceInfo, query: Query) -> Op
         info,
         scan,
         query,
+        compiled: CompiledQuery::default(),
         keys: KeyFilter::default(),
         is_count: false,
         partitions,

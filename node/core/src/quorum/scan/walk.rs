@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, RequestId};
 use shoal_protocol::peer::{Detail, ListRequest, PeerResponse, Refusal, ReplicaRequest, RowRun};
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::invariants::Violation;
@@ -42,6 +42,10 @@ pub(super) struct ListWalk {
     /// The encoded query, for the replica that finds the matches; empty if it need not test any
     /// fields.
     query: Bytes,
+    /// Whether replicas check rows against the query. Otherwise they send rows, or only entries.
+    is_checked_at_replicas: bool,
+    /// With a list for each node: the number of lists that have each partition, by its index.
+    readers_counts: Vec<usize>,
     progress: Progress,
     /// When to read one more replica of each list that holds up the merge.
     hedge_at: Option<Instant>,
@@ -84,6 +88,15 @@ struct Progress {
     has_ended: bool,
 }
 
+/// What the page still lacks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wanted {
+    /// About the rows that it will examine.
+    pub(super) rows_count: usize,
+    /// The matches that it may take.
+    pub(super) matches_max: usize,
+}
+
 /// The result of one step of the merge.
 pub(super) enum Next {
     Row(RowCopies),
@@ -114,6 +127,8 @@ impl ListWalk {
             states,
             requests,
             query: Bytes::new(),
+            is_checked_at_replicas: false,
+            readers_counts: Vec::new(),
             progress,
             hedge_at: None,
             retry_at: None,
@@ -122,12 +137,23 @@ impl ListWalk {
         }
     }
 
-    /// Takes the next row, or asks replicas for about `wanted` further ones.
+    /// Goes on from the last position with another plan, which has the same order. Returns the
+    /// present plan.
+    pub(super) fn continue_with(&mut self, plan: QueryPlan) -> QueryPlan {
+        self.lists.clear();
+        self.requests.clear();
+        self.states = ListStates::default();
+        self.hedge_at = None;
+        self.progress.unmerged_bytes = 0;
+        std::mem::replace(&mut self.plan, plan)
+    }
+
+    /// Takes the next row, or asks replicas for further ones.
     pub(super) fn next(
         &mut self,
         cx: &mut OpContext<'_>,
         selection: &Selection,
-        wanted: usize,
+        wanted: Wanted,
     ) -> Next {
         if self.lists.is_empty() {
             self.begin(cx.cluster, selection);
@@ -146,7 +172,8 @@ impl ListWalk {
             return failure;
         }
         if !self.states.blocked.is_empty() {
-            self.refill(cx, selection, self.plan.probe_max.map_or(wanted, |count| count + 1));
+            let rows_count = self.plan.probe_max.map_or(wanted.rows_count, |count| count + 1);
+            self.refill(cx, selection, Wanted { rows_count, ..wanted });
             return Next::Wait;
         }
         self.hedge_at = None;
@@ -159,7 +186,13 @@ impl ListWalk {
                 self.states.heads.insert((head, at));
                 return Next::TooLong;
             }
-            return self.take(head, at);
+            let mut next = self.take(head, at);
+            if let Next::Row(copies) = &mut next
+                && self.is_grouped_by_node()
+            {
+                self.add_other_nodes(selection, copies, cx.cluster.me);
+            }
+            return next;
         }
         self.progress.has_ended = true;
         Next::End
@@ -180,15 +213,28 @@ impl ListWalk {
             ListStates { changed: (0..self.lists.len()).collect(), ..ListStates::default() };
         self.requests.clear();
 
+        self.readers_counts.clear();
+        if self.is_grouped_by_node() {
+            self.readers_counts.resize(PARTITIONS_COUNT.into(), 0);
+            for index in self.lists.iter().flat_map(|list| list.list.partitions()) {
+                self.readers_counts[usize::from(index)] += 1;
+            }
+        }
+
         // A backup of a consistent keyspace compares each read with the object that the pinned
-        // replicas have shown.
-        let needs_copies =
-            self.plan.has_index() || (selection.pinned.is_some() && selection.has_votes());
-        if !needs_copies && selection.query.reads_fields() {
+        // replicas have shown. A probe in the order of the result lists more rows than it needs.
+        let needs_copies = selection.pinned.is_some() && selection.has_votes();
+        let lists_more = self.plan.is_ordered && self.plan.probe_max.is_some();
+        if selection.query.reads_fields() {
             self.query = codec::encode(&selection.query).freeze();
         }
-        if needs_copies || self.query.len() * self.lists.len() > QUERIES_BYTES_MAX {
-            for list in &mut self.lists {
+        self.is_checked_at_replicas = !needs_copies
+            && !lists_more
+            && self.query.len() * self.lists.len() <= QUERIES_BYTES_MAX;
+        for list in &mut self.lists {
+            list.comparison.after.clone_from(&self.progress.passed);
+            // Entries are compared one by one, and not in ranges.
+            if self.plan.has_index() || !self.is_checked_at_replicas {
                 list.comparison.give_up();
             }
         }
@@ -207,7 +253,7 @@ impl ListWalk {
         if !lists.iter_mut().all(|list| list.fill_quorum(cluster)) {
             return lists;
         }
-        let regrouped = by_node(lists.iter().map(|list| (&list.list, list.feeds.keys().copied())));
+        let regrouped = by_node(cluster.me, &lists);
         // In one collection, or on three nodes, there is only one set of replicas anyway.
         if regrouped.len() >= lists.len() {
             return lists;
@@ -274,15 +320,35 @@ impl ListWalk {
         };
         list.taken_count += count;
         list.taken_bytes += bytes;
-        // Several lists can have the same entry, such as those of two nodes. It counts once.
-        let is_repeated =
-            matches!(&next, Next::Row(row) if row.before.as_ref() == Some(&row.position));
-        if !is_repeated {
-            progress.taken_count += count;
-            progress.taken_bytes += bytes;
-        }
+        progress.taken_count += count;
+        progress.taken_bytes += bytes;
         self.states.changed.push(at);
         next
+    }
+
+    /// Takes the same entry from the lists of the other nodes. If one that reads its partition lacks
+    /// the entry, that shows as a missing copy.
+    fn add_other_nodes(&mut self, selection: &Selection, copies: &mut RowCopies, me: NodeId) {
+        while self.states.heads.first().is_some_and(|(head, _)| *head == copies.position)
+            && let Some((head, at)) = self.states.heads.pop_first()
+        {
+            let list = &mut self.lists[at];
+            if list.head() == Some(&head) {
+                let shown = list.take(&head);
+                let contents = shown.iter().filter_map(|(_, content)| content.as_ref());
+                let held_bytes: usize = contents.map(Content::held_bytes).sum();
+                self.progress.unmerged_bytes -= held_bytes;
+                list.taken_count += 1;
+                list.taken_bytes += head.entry.bytes_count() + held_bytes;
+                copies.shown.extend(shown);
+                self.states.changed.push(at);
+            }
+        }
+
+        let partition = selection.place(&copies.position).partition(selection.info.spec.class);
+        if copies.shown.len() < self.readers_counts[usize::from(partition.index)] {
+            copies.shown.push((me, None));
+        }
     }
 
     /// Exempts deleted rows from the limits, if reaching them would fail the plan instead of ending
@@ -295,7 +361,7 @@ impl ListWalk {
     }
 
     /// Asks for more rows where a feed is empty or, among several lists, runs low.
-    fn refill(&mut self, cx: &mut OpContext<'_>, selection: &Selection, wanted: usize) {
+    fn refill(&mut self, cx: &mut OpContext<'_>, selection: &Selection, wanted: Wanted) {
         self.hedge_at.get_or_insert(cx.cluster.now.instant + HEDGE_DELAY);
         let reads_ahead = self.lists.len() > 1;
         let mut by_node: BTreeMap<NodeId, Vec<(usize, ListRequest)>> = BTreeMap::new();
@@ -321,15 +387,7 @@ impl ListWalk {
                     .back()
                     .map(|(position, _)| position)
                     .or(passed.max(comparison.after.as_ref()));
-                let portion = Portion {
-                    detail: self.detail(
-                        selection,
-                        list,
-                        list.evaluator(cx.cluster.me) == Some(*node),
-                    ),
-                    is_local: *node == cx.cluster.me,
-                    ..self.portion(cx, selection, list, wanted)
-                };
+                let portion = self.portion(cx, selection, (list, *node), wanted);
                 by_node
                     .entry(*node)
                     .or_default()
@@ -381,44 +439,74 @@ impl ListWalk {
 
     /// Returns what a replica is asked for: rows where digests have differed, and otherwise
     /// digests. One replica, the *evaluator*, adds its matches to them.
-    fn detail(&self, selection: &Selection, list: &Feeds, is_evaluator: bool) -> Detail {
-        match list.comparison.gap() {
-            Some(_) => Detail::Rows,
-            None if is_evaluator => {
-                Detail::Matches { query: self.query.clone(), values: selection.scan.values }
-            }
-            None => Detail::Ranges,
+    fn detail(
+        &self,
+        selection: &Selection,
+        list: &Feeds,
+        is_evaluator: bool,
+        counts: bool,
+    ) -> Detail {
+        if list.comparison.gap().is_some() && !self.plan.has_index() {
+            Detail::Rows
+        } else if is_evaluator {
+            Detail::Matches { query: self.query.clone(), values: selection.scan.values, counts }
+        } else {
+            Detail::Ranges
         }
     }
 
-    /// Returns a list's even share of the page, and more in proportion to what it has given so far.
+    /// Returns what one replica of a list is to send: the list's even share of the page, and more in
+    /// proportion to what it has given so far.
     fn portion(
         &self,
         cx: &OpContext<'_>,
         selection: &Selection,
-        list: &Feeds,
-        wanted: usize,
+        (list, node): (&Feeds, NodeId),
+        wanted: Wanted,
     ) -> Portion {
         // With a list for each node, an entry is usually in two of them.
         let copies_count = if self.is_grouped_by_node() { 2 } else { 1 };
-        let rows =
-            1 + (2 * copies_count * wanted).div_ceil(self.lists.len()) + 3 * list.taken_count;
+        let share = (2 * copies_count * wanted.rows_count).div_ceil(self.lists.len());
+        let rows = 1 + share + 3 * list.taken_count;
         let rows = list.comparison.gap().map_or(rows, |gap| gap.rows_max.min(rows));
-        let pool = cx.response_bytes_max as u64 / 2;
+        let mut rows = rows.min(wanted.rows_count).min(FEED_ROWS_MAX);
+
+        // A page cannot end within counted rows. So they must not overlap those of another list, nor
+        // exceed the page's limit.
+        let counts = selection.takes_counts()
+            && !self.plan.has_index()
+            && self.lists.len() == 1
+            && wanted.matches_max >= rows.min(COUNTED_ROWS_MIN);
+        if counts {
+            rows = rows.min(wanted.matches_max);
+        }
+
         // One pool of bytes is divided evenly, and a second one by what each list has given.
+        let pool = cx.response_bytes_max as u64 / 2;
         let earned = pool * list.taken_bytes as u64 / pool.max(self.progress.taken_bytes as u64);
         let mut bytes = pool / self.lists.len() as u64 + earned;
-        if !self.query.is_empty() {
+        if self.is_checked_at_replicas && !self.query.is_empty() {
             // Otherwise the replica with the query would end its response early, and the others
             // would read in vain.
             bytes = bytes.min((STEP_WEIGHT_MAX / (2 + selection.query.passes_count())) as u64);
         }
+        let bytes_max = u32::try_from(bytes.min(pool)).unwrap_or(u32::MAX);
+
+        // Most lookups find a few rows. Each takes room on a link for its largest response.
+        let is_local = node == cx.cluster.me;
+        let is_evaluator = list.evaluator(cx.cluster.me) == Some(node)
+            && list.list.confirmed.len() <= list.list.further.len();
+        let earned = u32::try_from(FIRST_NAMED_BYTES + 4 * list.taken_bytes).unwrap_or(u32::MAX);
+        let named_bytes_max =
+            if is_evaluator && !is_local { bytes_max.min(earned) } else { bytes_max };
         Portion {
-            rows_max: u32::try_from(rows.min(wanted).min(FEED_ROWS_MAX)).unwrap_or(u32::MAX),
-            bytes_max: u32::try_from(bytes.min(pool)).unwrap_or(u32::MAX),
+            rows_max: u32::try_from(rows).unwrap_or(u32::MAX),
+            bytes_max,
             wall: cx.cluster.now.wall,
-            detail: Detail::Rows,
-            is_local: false,
+            detail: self.detail(selection, list, is_evaluator, counts),
+            is_local,
+            lists_count: self.lists.len(),
+            named_bytes_max: self.is_checked_at_replicas.then_some(named_bytes_max),
         }
     }
 
@@ -600,6 +688,11 @@ const BATCH_BYTES_MAX: usize = 5 << 20;
 const QUERIES_BYTES_MAX: usize = 2 << 20;
 /// Rows requested from a replica at a time.
 const FEED_ROWS_MAX: usize = 2_000;
+/// Fewest rows of a response whose matches are only counted. Nearer to its limit, a page asks for
+/// single matches, because few rows may match and it would take many round trips.
+const COUNTED_ROWS_MIN: usize = 256;
+/// Bytes of the rows in the first response of another node to a lookup: a hundred small documents.
+const FIRST_NAMED_BYTES: usize = 64 << 10;
 /// Time after which a scan reads one more replica. Guess. With a shorter time, busy disks would get
 /// needless pages to read; with a longer one, a hung replica would stall a page for longer.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);

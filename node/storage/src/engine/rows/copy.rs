@@ -19,6 +19,8 @@ use redb::{
 use crate::effect::StoreFailure;
 use crate::engine::read_ahead::{self, Window};
 use crate::engine::{failed, guarded};
+use crate::index::entry::INTERLEAVED;
+use crate::key::encode_partition;
 use crate::row::{Row, RowSize, SealedKind, seal, unseal};
 use crate::rowset::WriteVolume;
 use crate::rules::StorageRule;
@@ -134,7 +136,7 @@ impl RowsCopy {
         let mut left = bytes_max;
         while left > 0 && !self.is_complete() {
             let table = self.next.table;
-            let start = self.next.key.clone().max(prefix(self.run.start));
+            let start = self.next.key.clone().max(prefix(self.first_ordinal(table)));
             let source = from.table(table)?;
             let pairs = self.advance(&source, from.reader().snapshot().read_ahead(), &mut left)?;
             if let Some(key) =
@@ -167,7 +169,7 @@ impl RowsCopy {
     ) -> Result<Vec<StoredPair>, StoreFailure> {
         let table = self.next.table;
         let is_contiguous = TABLES[usize::from(table)].1 == Some(0);
-        let least = if is_contiguous { prefix(self.run.start) } else { Vec::new() };
+        let least = if is_contiguous { prefix(self.first_ordinal(table)) } else { Vec::new() };
         let start =
             std::mem::replace(&mut self.next, TableKey { table: table + 1, key: Vec::new() })
                 .key
@@ -290,10 +292,18 @@ impl RowsCopy {
 
     /// Returns whether the entry belongs to this copy's partitions, and lies before its cursor.
     fn has_passed(&self, table: u8, key: &[u8]) -> bool {
+        let run = self.first_ordinal(table)..self.run.end;
         let is_in_run =
-            |offset: usize| self.run.contains(&ordinal(key.get(offset..).unwrap_or_default()));
+            |offset: usize| run.contains(&ordinal(key.get(offset..).unwrap_or_default()));
         (table, key) < (self.next.table, &self.next.key[..])
             && TABLES[usize::from(table)].1.is_none_or(is_in_run)
+    }
+
+    /// Returns the first partition that is copied of a table. The interleaved sections lie before
+    /// all others. They can have entries of other runs, so the new file builds its own.
+    fn first_ordinal(&self, table: u8) -> u64 {
+        let interleaved = ordinal(&encode_partition(INTERLEAVED));
+        if table == INDEXES_TABLE { self.run.start.max(interleaved + 1) } else { self.run.start }
     }
 
     fn commit(&self, transaction: Transaction) -> Result<(), StoreFailure> {

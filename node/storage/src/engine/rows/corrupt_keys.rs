@@ -14,10 +14,11 @@
 
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
-use redb::AccessGuard;
+use redb::{AccessGuard, Cursor};
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
+use crate::key::RowKey;
 use crate::row::{SealedKind, has_key, unseal};
 use crate::rules::StorageRule;
 
@@ -33,6 +34,18 @@ pub(super) struct Search<'a> {
     pub(super) kind: SealedKind,
     pub(super) start: Bound<&'a [u8]>,
     pub(super) reverse: bool,
+}
+
+/// A `Search` that its caller moves from entry to entry.
+pub(super) struct Pass<'t> {
+    kind: SealedKind,
+    reverse: bool,
+    cursor: Cursor<'t, &'static [u8], &'static [u8]>,
+    start: Bound<RowKey>,
+    /// The intact entry that the pass has reached.
+    entry: Option<StoredEntry<'t>>,
+    /// If entries may be missing so far: a key beside the first corrupt key.
+    pub(super) suspect: Option<Vec<u8>>,
 }
 
 /// The intact keys on both sides of a removed corrupt key; `None` at the ends of the table.
@@ -65,6 +78,19 @@ impl<'a> Search<'a> {
         table: &impl ReadPairs,
         each: &mut Visitor<'_>,
     ) -> Result<Option<Vec<u8>>, StoreFailure> {
+        let mut pass = self.begin(table)?;
+        while pass.advance()?
+            && let Some((key, value)) = pass.entry()
+            && each(key, value)?
+        {}
+        Ok(pass.suspect)
+    }
+
+    /// Returns a pass that stands before the first entry.
+    pub(super) fn begin(self, table: &impl ReadPairs) -> Result<Pass<'_>, StoreFailure> {
+        #[cfg(test)]
+        WORK.with(|work| work.update(|(searches, steps)| (searches + 1, steps)));
+
         let cursor = if self.reverse {
             table.upper_bound(self.start)
         } else {
@@ -78,28 +104,11 @@ impl<'a> Search<'a> {
         // end the search anywhere, so the order of the other neighbor says nothing then.
         let is_corrupt_ahead =
             ahead.is_some_and(|(key, value)| is_corrupt(self.kind, key.value(), value.value()));
-        let mut suspect =
+        let suspect =
             (is_corrupt_ahead || !self.is_intact(behind.as_ref(), false)?).then(|| self.key());
 
-        // Skip corrupt keys, and check that the intact ones are in order.
-        let mut last: Option<AccessGuard<'_, &'static [u8]>> = None;
-        while let Some((key, value)) =
-            if self.reverse { cursor.prev() } else { cursor.next() }.map_err(failed)?
-        {
-            let start = last.as_ref().map_or(self.start, |key| Excluded(key.value()));
-            let rest = Search { kind: self.kind, start, reverse: self.reverse };
-            if is_corrupt(self.kind, key.value(), value.value()) {
-                suspect.get_or_insert_with(|| rest.key());
-            } else if rest.includes(key.value()) {
-                if !each(key.value(), value.value())? {
-                    break;
-                }
-                last = Some(key);
-            } else if suspect.is_none() {
-                return Err(out_of_order());
-            }
-        }
-        Ok(suspect)
+        let start = self.start.map(|start| RowKey::bound(&[start]));
+        Ok(Pass { kind: self.kind, reverse: self.reverse, cursor, start, entry: None, suspect })
     }
 
     /// Checks a neighbor of the start: the first entry of the pass if it `is_ahead`, else the one
@@ -130,6 +139,43 @@ impl<'a> Search<'a> {
             Included(key) | Excluded(key) => key.to_vec(),
             Unbounded => Vec::new(),
         }
+    }
+}
+
+impl Pass<'_> {
+    /// Moves to the next intact entry, and returns whether there is one.
+    ///
+    /// # Errors
+    /// `Damaged` if intact keys are out of order.
+    pub(super) fn advance(&mut self) -> Result<bool, StoreFailure> {
+        #[cfg(test)]
+        WORK.with(|work| work.update(|(searches, steps)| (searches, steps + 1)));
+
+        let Self { kind, reverse, .. } = *self;
+        while let Some((key, value)) =
+            if reverse { self.cursor.prev() } else { self.cursor.next() }.map_err(failed)?
+        {
+            let start = match &self.entry {
+                Some((last, _)) => Excluded(last.value()),
+                None => self.start.as_ref().map(RowKey::as_bytes),
+            };
+            let rest = Search { kind, start, reverse };
+            if is_corrupt(kind, key.value(), value.value()) {
+                self.suspect.get_or_insert_with(|| rest.key());
+            } else if rest.includes(key.value()) {
+                self.entry = Some((key, value));
+                return Ok(true);
+            } else if self.suspect.is_none() {
+                return Err(out_of_order());
+            }
+        }
+        self.entry = None;
+        Ok(false)
+    }
+
+    /// Returns the key and the value that `advance` has reached.
+    pub(super) fn entry(&self) -> Option<(&[u8], &[u8])> {
+        self.entry.as_ref().map(|(key, value)| (key.value(), value.value()))
     }
 }
 
@@ -188,4 +234,10 @@ pub(super) fn remove_beside(
 /// Reports damage in the structure of a table. Only redb's check of its pages can judge that.
 pub(super) fn out_of_order() -> StoreFailure {
     StoreFailure::Damaged { reason: "the keys of a table are out of order".into() }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// The searches that this thread has begun, and the steps that it has made in them.
+    pub(super) static WORK: std::cell::Cell<(usize, usize)> = const { std::cell::Cell::new((0, 0)) };
 }

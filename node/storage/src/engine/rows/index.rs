@@ -2,13 +2,15 @@
 //!
 //! Shape: a *section* is the part of one index in one partition. It begins with a *header*, which
 //! has the definition and the progress of the build. Entries without a header are garbage, which
-//! sweeps remove. So removing a header drops a section, or has it built again.
+//! sweeps remove. So removing a header drops a section, or has it built again. Some indexes also
+//! have one section for all partitions of the file (`interleaved`).
 //! Source: docs/design/storage.md#indexes, docs/formats/rows.md#indexes.
 //! Invariants: an entry changes in the transaction of its row, because a lost entry would hide the
 //! row from queries. Every change of rows follows the headers in the file, whatever indexes the
 //! store knows. Each readable row that a build has passed has all its entries.
 
 mod building;
+mod interleaved;
 mod lookup;
 
 use std::borrow::Cow;
@@ -22,12 +24,14 @@ use shoal_protocol::object::Object;
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
-use crate::index::entry::{Section, entries_of, is_summed, weight};
+use crate::hint::is_hint_partition;
+use crate::index::entry::{INTERLEAVED, Section, entries_in, is_summed, weight};
 use crate::index::{IndexSpecs, Indexes};
 use crate::key::{Extent, RowKey, successor};
 use crate::row::{SealedKind, seal, unseal};
 
 pub(super) use self::building::IndexTask;
+pub(super) use self::interleaved::Spread;
 pub(super) use self::lookup::IndexScrub;
 use super::corrupt_keys::{Search, is_corrupt, out_of_order, remove_beside};
 use super::flush::RowTables;
@@ -37,7 +41,8 @@ use super::sorted::{KeyValue, write_sorted};
 #[derive(Clone, Debug)]
 pub(super) struct SectionHeader {
     spec: IndexSpec,
-    /// The first position that the build has not passed; `None` once it has ended.
+    /// The first position that the build has not passed; `None` once it has ended. In an
+    /// interleaved section it begins with the partition.
     next: Option<Bytes>,
     /// The rows that the build has passed.
     rows_count: u64,
@@ -67,13 +72,26 @@ pub(super) struct EntryChanges {
 }
 
 impl KeptIndexes {
-    /// See `entries_of`.
+    /// Returns the entries of a row in its own and in the interleaved sections; see `entries_of`.
     pub(super) fn entries(&self, key: &RowKey, object: Option<&Object>) -> Vec<Vec<u8>> {
-        entries_of(
-            self.0.get(&Extent { partition: key.partition(), keyspace: Some(key.keyspace()) }),
-            key,
-            object,
-        )
+        let entries_in = |partition| {
+            let specs = self.0.get(&Extent { partition, keyspace: Some(key.keyspace()) });
+            entries_in(partition, specs, key, object)
+        };
+        if is_hint_partition(key.partition()) {
+            return entries_in(key.partition());
+        }
+        let mut entries = entries_in(INTERLEAVED);
+        entries.append(&mut entries_in(key.partition()));
+        entries
+    }
+
+    /// Adds the sections that have a header and meet a condition.
+    fn add(&mut self, sections: Sections, is_kept: impl Fn(&SectionHeader) -> bool) {
+        for (section, header) in sections.headers {
+            let spec = header.filter(&is_kept).map(|header| (section.index, header.spec));
+            self.0.entry(section.extent()).or_default().extend(spec);
+        }
     }
 }
 
@@ -117,12 +135,15 @@ impl RowTables<'_> {
         if wanted.is_empty() && self.indexes.is_empty().map_err(failed)? {
             return Ok(kept);
         }
+        let mut keyspaces = BTreeSet::new();
         for extent in extents.filter(|extent| last.replace(*extent) != Some(*extent)) {
-            let mut sections = Sections::read(&self.indexes, &extent.prefix())?;
-            while let Some(key) = &sections.corrupt_at {
-                self.remove_corrupt_entry(key)?;
-                sections = Sections::read(&self.indexes, &extent.prefix())?;
+            if keyspaces.insert(extent.keyspace) {
+                let interleaved =
+                    self.intact_sections(Extent { partition: INTERLEAVED, ..extent })?;
+                kept.add(interleaved, |_| true);
             }
+
+            let mut sections = self.intact_sections(extent)?;
             for (section, spec) in wanted_sections(wanted, extent) {
                 // An index over no rows is complete at once. So a partition that arrives by
                 // transfer needs no build. But a section with garbage is left to the sweeps: below
@@ -134,14 +155,18 @@ impl RowTables<'_> {
                     sections.headers.insert(section, Some(header));
                 }
             }
-            for (section, header) in sections.headers {
-                kept.0
-                    .entry(section.extent())
-                    .or_default()
-                    .extend(header.map(|header| (section.index, header.spec)));
-            }
+            kept.add(sections, |_| true);
         }
         Ok(kept)
+    }
+
+    /// Returns the sections of an extent, after it has removed the corrupt keys that could hide one.
+    fn intact_sections(&mut self, extent: Extent) -> Result<Sections, StoreFailure> {
+        loop {
+            let sections = Sections::read(&self.indexes, &extent.prefix())?;
+            let Some(key) = &sections.corrupt_at else { return Ok(sections) };
+            self.remove_corrupt_entry(key)?;
+        }
     }
 
     /// Changes entries, and the sums in their headers. Returns the number of bytes written.

@@ -26,7 +26,7 @@ mod summary;
 mod updating;
 
 use std::borrow::Cow;
-use std::ops::Bound::Excluded;
+use std::ops::Bound::{self, Excluded, Included};
 
 use bytes::Bytes;
 use shoal_protocol::id::Partition;
@@ -123,8 +123,20 @@ impl Level {
         table: &impl ReadPairs,
         position: &[u8],
     ) -> Result<Searched<StoredRange>, StoreFailure> {
+        self.find_before(table, Excluded(position))
+    }
+
+    /// Returns the last range that begins before the positions from `next` on.
+    pub(super) fn find_before(
+        self,
+        table: &impl ReadPairs,
+        next: Bound<&[u8]>,
+    ) -> Result<Searched<StoredRange>, StoreFailure> {
+        let position =
+            if let Included(position) | Excluded(position) = next { position } else { &[] };
         let key = self.key(position);
-        let search = Search { kind: SealedKind::Range, start: Excluded(&key[..]), reverse: false };
+        let search =
+            Search { kind: SealedKind::Range, start: next.map(|_| &key[..]), reverse: false };
         let mut cursor = table.lower_bound(search.start).map_err(failed)?;
         let own = cursor.peek_prev().map_err(failed)?;
         let next = cursor.peek_next().map_err(failed)?;

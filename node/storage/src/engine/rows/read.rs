@@ -9,7 +9,6 @@ use bytes::Bytes;
 use redb::ReadableTable;
 use shoal_protocol::arena::Arena;
 use shoal_protocol::object::Object;
-use shoal_protocol::peer::{SUMMARY_WEIGHT_MAX, Summarizer};
 
 use crate::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::engine::failed;
@@ -102,7 +101,7 @@ impl Snapshot {
         let bounds: (Bound<&[u8]>, Bound<&[u8]>) =
             (range.from.as_ref().map(|b| &b[..]), range.to.as_ref().map(|b| &b[..]));
         let start = if request.reverse { bounds.1 } else { bounds.0 };
-        let mut bytes: usize = page.rows.iter().map(ScannedRow::object_bytes).sum();
+        let mut bytes: usize = page.rows.iter().map(object_bytes).sum();
         let end = if request.reverse { bounds.0 } else { bounds.1 };
         let mut ahead = self.read_ahead();
         let mut arena = Arena::default();
@@ -115,9 +114,7 @@ impl Snapshot {
                 let Some(key) = RowKey::decode(key).filter(|key| range.accepts(key)) else {
                     return Ok(true);
                 };
-                page.finished = page.rows.len() < request.rows_max
-                    && bytes < request.bytes_max
-                    && page.weight < SUMMARY_WEIGHT_MAX;
+                page.finished = page.rows.len() < request.rows_max && bytes < request.bytes_max;
                 if page.finished {
                     let count = request.rows_max - page.rows.len();
                     let reverse = request.reverse;
@@ -130,17 +127,8 @@ impl Snapshot {
                             ..RowsLeft::of_bytes(request.bytes_max - bytes)
                         },
                     );
-                    let row = match &request.examination {
-                        Some(examination) if !examination.joined.contains(&key) => {
-                            let summarizer = &examination.summarizer;
-                            let (row, weight) =
-                                self.examine_row(key, value, summarizer, &mut arena)?;
-                            page.weight += weight;
-                            row
-                        }
-                        Some(_) | None => self.scan_row(key, value, &mut arena)?,
-                    };
-                    bytes += row.object_bytes();
+                    let row = self.scan_row(key, value, &mut arena)?;
+                    bytes += object_bytes(&row);
                     page.rows.push(row);
                 }
                 Ok(page.finished)
@@ -184,7 +172,11 @@ impl Snapshot {
 
     /// Returns whether a corrupt key lies at or beside the place of `key`. `was_found` says whether
     /// a direct lookup has found an entry.
-    fn is_beside_corrupt_key(&self, key: &RowKey, was_found: bool) -> Result<bool, StoreFailure> {
+    pub(super) fn is_beside_corrupt_key(
+        &self,
+        key: &RowKey,
+        was_found: bool,
+    ) -> Result<bool, StoreFailure> {
         let mut is_there = false;
         let corrupt_at =
             Search::ascending(SealedKind::Row, key.as_bytes()).run(&self.rows, |next, _| {
@@ -208,7 +200,7 @@ impl Snapshot {
         })
     }
 
-    fn scan_row(
+    pub(super) fn scan_row(
         &self,
         key: RowKey,
         value: &[u8],
@@ -223,34 +215,10 @@ impl Snapshot {
             damaged,
         })
     }
+}
 
-    /// Examines a row, and unpacks it only if its header is not enough. The stored digest is
-    /// trusted as far as the checksum goes, because computing it would need the object. Also
-    /// returns the work of the query, in bytes.
-    fn examine_row(
-        &self,
-        key: RowKey,
-        value: &[u8],
-        summarizer: &Summarizer,
-        arena: &mut Arena,
-    ) -> Result<(ScannedRow, usize), StoreFailure> {
-        let Some(row) = Row::decode(key.as_bytes(), value).filter(|row| !row.partial) else {
-            return Ok((self.scan_row(key, value, arena)?, 0));
-        };
-
-        let outline = row.outline();
-        let mut object = Bytes::new();
-        if summarizer.needs_object(outline.presence) {
-            let Some(unpacked) = self.objects.unpack(&key, &row)? else {
-                return Ok((ScannedRow { key, object: None, examined: None, damaged: true }, 0));
-            };
-            object = arena.alloc(unpacked);
-        }
-
-        let mut weight = 0;
-        let examined = Some(summarizer.examine(outline, &object, &mut weight));
-        Ok((ScannedRow { key, object: Some((object, row.lsn)), examined, damaged: false }, weight))
-    }
+fn object_bytes(row: &ScannedRow) -> usize {
+    row.object.as_ref().map_or(0, |(object, _)| object.len())
 }
 
 /// Plain bytes after which a load reads only small rows. Checking nested maps of this length takes

@@ -31,7 +31,7 @@ use super::ahead::named_rows;
 use super::corrupt_keys::Search;
 use super::dropping::{Removal, remove_ended, remove_rows};
 use super::flush::{Bounds, RowTables, write_chunk};
-use super::index::IndexTask;
+use super::index::{IndexTask, Spread};
 use super::partition_counts::PartitionCounts;
 use super::row_counts::{self, RowFacts};
 use super::snapshot::Snapshot;
@@ -335,6 +335,7 @@ impl Snapshot {
     fn survey(&self, work: &Sweep) -> Result<Survey, StoreFailure> {
         let mut survey = Survey::default();
         let mut indexed = BTreeMap::new();
+        let mut spreads = BTreeMap::new();
         row_counts::read(&self.row_counts, &[], |partition, keyspace, counts| {
             survey.row_stats.keyspaces.entry(keyspace).or_default().add(&counts);
             if counts.live > 0 {
@@ -345,11 +346,15 @@ impl Snapshot {
             survey.partitions.entry(partition).or_default().add(&counts);
             if work.dropped.contains(&keyspace) {
                 survey.dropped.push((partition, keyspace));
-            } else if work.indexes.contains_key(&keyspace) && !is_hint_partition(partition) {
-                indexed.insert(Extent { partition, keyspace: Some(keyspace) }, counts.rows());
+            } else if !is_hint_partition(partition) {
+                spreads.entry(keyspace).or_insert(Spread { first: partition, count: 0 }).count += 1;
+                if work.indexes.contains_key(&keyspace) {
+                    indexed.insert(Extent { partition, keyspace: Some(keyspace) }, counts.rows());
+                }
             }
         })?;
-        survey.index_tasks = self.survey_indexes(&work.indexes, &indexed, &mut survey.row_stats)?;
+        survey.index_tasks =
+            self.survey_indexes(&work.indexes, &indexed, &spreads, &mut survey.row_stats)?;
         let first = self.expiries.first().map_err(failed)?;
         let first = first
             .map(|(entry, _)| expiries::decode(entry.value()).0)

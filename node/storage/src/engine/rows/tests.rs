@@ -16,6 +16,7 @@ mod documents;
 mod examining;
 mod histories;
 mod indexes;
+mod lists;
 mod ranges;
 mod space;
 mod sweeps;

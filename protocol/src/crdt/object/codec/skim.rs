@@ -8,6 +8,8 @@
 //! give an error or any content, but no panic. No place is decoded twice, except the fields up to
 //! an unusual marker.
 
+mod plain_field;
+
 use bytes::Bytes;
 
 use super::{Allowed, BodyReader, DEPTH_MAX, VERSION, VERSION_WITH_FLOOR};
@@ -19,6 +21,7 @@ use crate::object::{
     Conflict, ContentType, DocumentLifetime, MARKER_FIELD, Object, TypeTag, Value, View,
 };
 use crate::time::WallTime;
+pub(crate) use plain_field::PlainField;
 
 /// An encoded object as a reader sees it. `Document::of_skim` converts it to JSON.
 #[derive(Debug)]

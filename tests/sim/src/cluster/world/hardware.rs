@@ -35,7 +35,9 @@ pub(in crate::cluster) enum Device {
 pub(super) fn input_time(input: &Input) -> Duration {
     match input {
         Input::Tick | Input::Resume => TICK,
-        Input::Stored(StoreDone::Scanned(page)) => INPUT + ROW / 4 * page.rows.len() as u32,
+        Input::Stored(StoreDone::Scanned(page) | StoreDone::Examined(page, _)) => {
+            INPUT + ROW / 4 * page.rows.len() as u32
+        }
         _ => INPUT,
     }
 }

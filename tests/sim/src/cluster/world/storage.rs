@@ -105,7 +105,7 @@ fn kind(done: &StoreDone) -> u8 {
     match done {
         StoreDone::Synced { .. } => 0,
         StoreDone::Loaded { .. } => READ,
-        StoreDone::Scanned(_) | StoreDone::LookedUp(_) => READ,
+        StoreDone::Scanned(_) | StoreDone::Examined(..) | StoreDone::LookedUp(_) => READ,
         StoreDone::Flushed { .. } => 3,
         StoreDone::Leased(_) => 4,
         StoreDone::Persisted { .. } => 5,
@@ -135,7 +135,9 @@ pub(super) fn describe(done: &StoreDone) -> String {
         StoreDone::Synced { through, wal_end } => format!("synced {} {wal_end}", through.0),
         StoreDone::Loaded { rows, at } => format!("loaded {} at {at:?}", rows.len()),
         StoreDone::LookedUp(_) => "looked up".into(),
-        StoreDone::Scanned(page) => format!("scanned {} {}", page.id.0, page.rows.len()),
+        StoreDone::Scanned(page) | StoreDone::Examined(page, _) => {
+            format!("scanned {} {}", page.id.0, page.rows.len())
+        }
         StoreDone::Flushed { replay_from, .. } => format!("flushed {replay_from:?}"),
         StoreDone::Leased(leases) => format!("leased {leases:?}"),
         StoreDone::Persisted { persist_id } => format!("persisted {}", persist_id.0),
@@ -185,6 +187,7 @@ pub(super) fn describe_effect(effect: &StoreEffect) -> String {
         StoreEffect::Reads(ReadEffect::Scrub(step)) => format!("scrub {:?}", step.partition),
         StoreEffect::Reads(ReadEffect::Load { keys }) => format!("load {}", keys.len()),
         StoreEffect::Reads(ReadEffect::Lookup(_)) => "look up".into(),
+        StoreEffect::Reads(ReadEffect::Examine(request)) => format!("scan {}", request.id.0),
         StoreEffect::Reads(ReadEffect::Scan(request)) => format!("scan {}", request.id.0),
         StoreEffect::Reads(ReadEffect::Feed(request)) => format!("feed {}", request.id.0),
         StoreEffect::Rows(RowsEffect::Hold { cuts, .. }) => format!("hold {}", cuts.len()),

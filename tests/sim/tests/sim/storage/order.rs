@@ -176,6 +176,7 @@ impl World {
             to: None,
             summarize: None,
             subtree: None,
+            further: Vec::new(),
         };
         let expected = self
             .history
@@ -269,7 +270,7 @@ impl World {
             let kind = match &done {
                 StoreDone::Synced { .. } => 0,
                 StoreDone::Loaded { .. } => 1,
-                StoreDone::Scanned(_) | StoreDone::LookedUp(_) => 2,
+                StoreDone::Scanned(_) | StoreDone::Examined(..) | StoreDone::LookedUp(_) => 2,
                 StoreDone::Flushed { .. } => 3,
                 StoreDone::Leased(_) => 4,
                 StoreDone::Persisted { .. } => 5,

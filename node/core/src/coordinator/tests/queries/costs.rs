@@ -206,3 +206,75 @@ fn a_compound_index_serves_several_values_of_a_leading_field() {
         "{pages:?}"
     );
 }
+
+#[test]
+fn only_the_keys_of_a_lookup_that_differ_take_a_read_of_their_own() {
+    let mut three = table(300);
+    three.index("n", true);
+    for mut cluster in [three, table_on_many_nodes(300)] {
+        let query = across(r#"{"where":{"n":{"ge":100,"lt":120}},"limit":100}"#);
+        assert_eq!(keys(&[cluster.page(&query).unwrap()]), Vec::from_iter(100..120));
+        assert_eq!(cluster.reads_count, 0);
+
+        // One of the two replicas that are asked lacks the row.
+        let place = Place { collection: Bytes::new(), key: "00107".into(), ..place() };
+        let mut owners = cluster.scene.rings.owners(place.partition(CLASS));
+        owners.sort();
+        let mut reads_count = 0;
+        for node in owners {
+            cluster.missed = [(node.0, place.key.clone())].into();
+            assert_eq!(keys(&[cluster.page(&query).unwrap()]), Vec::from_iter(100..120));
+            reads_count += cluster.reads_count;
+        }
+        assert_eq!(reads_count, 2 * 2);
+    }
+}
+
+#[test]
+fn a_lookup_takes_one_round_trip_and_moves_no_row_between_nodes() {
+    let mut cluster = table(300);
+    cluster.index("n", true);
+    assert_eq!(keys(&[cluster.page(&across(r#"{"order":"n"}"#)).unwrap()]), Vec::from_iter(0..20));
+    assert_eq!(cluster.rounds_count, 1);
+    assert!(cluster.remote_bytes < 400, "{} bytes", cluster.remote_bytes);
+}
+
+#[test]
+fn a_count_takes_the_matches_of_a_range_together_and_keeps_its_limit() {
+    let mut cluster = table(3_000);
+    let mut query = across(r#"{"where":{"n":{"ne":7}},"sum":"n","limit":10000}"#);
+    let page = cluster.page(&query).unwrap();
+    assert_eq!((page.count, page.aggregates[0].as_str()), (2_999, "4498493"));
+    assert!(cluster.moved_bytes < 5_000, "{} bytes", cluster.moved_bytes);
+
+    for limit in [1_000, 300] {
+        query.scan.limit = limit;
+        let counts: Vec<u32> = cluster.pages(query.clone()).iter().map(|page| page.count).collect();
+        assert_eq!((counts[0], counts.iter().sum()), (limit, 2_999));
+    }
+}
+
+#[test]
+fn a_long_page_scans_the_rows_while_its_index_names_many_of_them() {
+    // The matches are dense among the first 2,000 rows, and rare among the others.
+    let is_match = |n: &usize| if *n < 2_000 { n.is_multiple_of(2) } else { n.is_multiple_of(50) };
+    let mut cluster = Cluster::with_budget(256 << 20);
+    for n in 0..12_000 {
+        cluster.put("c", n, format!(r#"{{"a":{}}}"#, is_match(&n)));
+    }
+    cluster.index("a", false);
+
+    let expected = Vec::from_iter((0..12_000).filter(is_match));
+    let mut query = find(r#"{"where":{"a":true},"limit":10000}"#);
+    let page = cluster.page(&query).unwrap();
+    assert_eq!(page.index.as_deref(), Some("a"));
+    assert!((1_900..3_000).contains(&page.examined), "{} rows", page.examined);
+    assert_eq!(keys(&[page]), expected);
+    query.count = true;
+    assert_eq!(cluster.page(&query).unwrap().count as usize, expected.len());
+
+    // From the end, the page tries the rows once, and then stays with the index.
+    query.scan.reverse = true;
+    let page = cluster.page(&query).unwrap();
+    assert_eq!(page.count as usize, expected.len());
+}

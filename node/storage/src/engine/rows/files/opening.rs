@@ -67,7 +67,7 @@ impl RowsFiles {
         }
 
         let (listed_at, lap, compactor) = Default::default();
-        let reader = FilesReader::new(doubts);
+        let reader = FilesReader::new(doubts, files[0].writer.bounds.fanout);
         let directory = Box::new(directory);
         let mut rows = Self {
             files,

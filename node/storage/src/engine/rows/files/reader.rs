@@ -13,7 +13,10 @@ use crate::engine::rows::snapshot::Snapshot;
 use crate::engine::{Doubt, FileDoubts, damage, guarded, read_ahead};
 use crate::index::{LookedUp, LookupRequest};
 use crate::key::{RowKey, encode_partition};
+use crate::progress::RowsAt;
+use crate::read::examining::ExamineRequest;
 use crate::rowset::ScannedRows;
+use crate::tree::Fanout;
 
 use super::list::file_name;
 use super::{RowsFile, ordinal};
@@ -24,6 +27,7 @@ use super::{RowsFile, ordinal};
 pub(in crate::engine) struct FilesReader {
     shown: Arc<RwLock<ShownFiles>>,
     doubts: FileDoubts,
+    fanout: Fanout,
 }
 
 /// The files in the order of their runs; none if the writer has failed while one was closed.
@@ -44,8 +48,8 @@ struct ShownFile<T> {
 }
 
 impl FilesReader {
-    pub(super) fn new(doubts: FileDoubts) -> Self {
-        Self { shown: Arc::default(), doubts }
+    pub(super) fn new(doubts: FileDoubts, fanout: Fanout) -> Self {
+        Self { shown: Arc::default(), doubts, fanout }
     }
 
     /// Runs `work` on the last commit of the file that holds `partition`.
@@ -76,10 +80,7 @@ impl FilesReader {
                 })?;
                 is_fetched = read_ahead::is_offered();
                 if is_fetched {
-                    let files = self.snapshots()?;
-                    read_ahead::fetch(keys.clone(), move |key| {
-                        _ = files.of(key.partition()).fetch_row(key, &0.into())
-                    });
+                    self.snapshots()?.fetch_rows(keys.clone());
                 }
             }
 
@@ -103,14 +104,26 @@ impl FilesReader {
         self.tracking_damage(file.number, || file.rows.scan(request))
     }
 
-    /// Searches an index in each partition of a request, until one fails.
+    /// Reads a page for a query, from all files that it concerns.
+    pub(in crate::engine) fn examine(
+        &self,
+        request: &ExamineRequest,
+    ) -> Result<StoreDone, StoreFailure> {
+        let files = self.snapshots()?;
+        let page = self.tracking_last_file(|| files.examine(request, self.fanout))?;
+        Ok(StoreDone::Examined(page, self.fanout))
+    }
+
+    /// Searches an index in the partitions of a request, until one fails.
     pub(in crate::engine) fn look_up(
         &self,
         mut request: LookupRequest,
     ) -> Result<LookedUp, StoreFailure> {
-        for partition in std::mem::take(&mut request.partitions) {
-            request.move_to(partition);
-            let result = self.read(partition, |file| file.look_up(&mut request))?;
+        let files = self.snapshots()?;
+        let partitions = std::mem::take(&mut request.partitions);
+        for own in files.by_file(&partitions) {
+            let result =
+                self.tracking_last_file(|| files.reading(own[0]).look_up(&mut request, own))?;
             if result.is_err() {
                 return Ok(LookedUp { request, result });
             }
@@ -151,8 +164,18 @@ impl FilesReader {
         work: impl FnOnce() -> Result<T, StoreFailure>,
     ) -> Result<T, StoreFailure> {
         damage::LAST_FILE.set(Some(number));
+        self.tracking_last_file(work)
+    }
+
+    /// Does the same for work that names each file before it reads it (`Snapshots::reading`).
+    fn tracking_last_file<T>(
+        &self,
+        work: impl FnOnce() -> Result<T, StoreFailure>,
+    ) -> Result<T, StoreFailure> {
         guarded(work).inspect_err(|failure| {
-            if failure.doubt() == Doubt::Pages {
+            if let Some(number) =
+                damage::LAST_FILE.get().filter(|_| failure.doubt() == Doubt::Pages)
+            {
                 self.doubts.raise(&file_name(number), Doubt::Pages);
             }
         })
@@ -186,9 +209,45 @@ impl ShownFiles {
 }
 
 impl Snapshots {
+    /// Returns the snapshots of a store that has only this file.
+    #[cfg(test)]
+    pub(in crate::engine::rows) fn of_only(rows: Arc<Snapshot>) -> Self {
+        Self([ShownFile { number: 1, end: u64::MAX, rows }].into())
+    }
+
     pub(in crate::engine) fn of(&self, partition: Partition) -> &Arc<Snapshot> {
+        &self.file_of(partition).rows
+    }
+
+    /// Does the same, and notes that damage which this thread meets next is in that file.
+    pub(in crate::engine::rows) fn reading(&self, partition: Partition) -> &Snapshot {
+        let file = self.file_of(partition);
+        damage::LAST_FILE.set(Some(file.number));
+        &file.rows
+    }
+
+    /// Divides ascending partitions by their files.
+    pub(in crate::engine::rows) fn by_file<'a>(
+        &self,
+        partitions: &'a [Partition],
+    ) -> impl Iterator<Item = &'a [Partition]> {
+        partitions.chunk_by(|a, b| self.file_of(*a).number == self.file_of(*b).number)
+    }
+
+    /// Returns a state of the rows that all files have reached. Only the last file that a flush
+    /// writes records it, so nothing is known of several.
+    pub(in crate::engine::rows) fn at(&self) -> RowsAt {
+        if let [only] = &self.0[..] { only.rows.at } else { RowsAt::default() }
+    }
+
+    /// Lets other threads bring these rows into the page cache.
+    pub(in crate::engine::rows) fn fetch_rows(&self, keys: Vec<RowKey>) {
+        let files = self.clone();
+        read_ahead::fetch(keys, move |key| _ = files.of(key.partition()).fetch_row(key, &0.into()));
+    }
+
+    fn file_of(&self, partition: Partition) -> &ShownFile<Arc<Snapshot>> {
         &self.0[self.0.partition_point(|file| file.end <= ordinal(&encode_partition(partition)))]
-            .rows
     }
 
     /// Returns each snapshot with the name of its file.

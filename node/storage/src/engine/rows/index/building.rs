@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 
 use bytes::Bytes;
+use shoal_protocol::id::{KeyspaceId, Partition};
 use shoal_protocol::index::IndexSpec;
 use shoal_protocol::object::Object;
 
@@ -20,15 +21,16 @@ use crate::engine::rows::corrupt_keys::Search;
 use crate::engine::rows::flush::{Bounds, RowTables};
 use crate::engine::rows::ranges::rows_within;
 use crate::engine::rows::snapshot::Snapshot;
-use crate::index::entry::{Section, entries_of};
+use crate::index::entry::{INTERLEAVED, KEY_ORDER, Section, entries_in};
 use crate::index::{IndexSpecs, IndexStats, Indexes, ids};
-use crate::key::{Extent, push_escaped, successor};
+use crate::key::{Extent, encode_partition, push_escaped, split_partition, successor};
 use crate::maintenance::row_counts::RowStats;
 use crate::maintenance::sweeping::Swept;
 use crate::row::SealedKind;
 use crate::rowset::WriteVolume;
 use crate::tree::KeySpan;
 
+use super::interleaved::{Spread, next_partition};
 use super::{EntryChanges, SectionHeader, Sections, may_have_rows, wanted_sections};
 
 pub(in crate::engine::rows) enum IndexTask {
@@ -40,11 +42,12 @@ pub(in crate::engine::rows) enum IndexTask {
 
 impl Snapshot {
     /// Returns the work that is left, and adds the indexes to `stats`. `counts` has the rows of the
-    /// indexed keyspaces.
+    /// indexed keyspaces, and `spreads` the partitions of all keyspaces.
     pub(in crate::engine::rows) fn survey_indexes(
         &self,
         wanted: &Indexes,
         counts: &BTreeMap<Extent, u64>,
+        spreads: &BTreeMap<KeyspaceId, Spread>,
         stats: &mut RowStats,
     ) -> Result<Vec<IndexTask>, StoreFailure> {
         let Sections { headers, corrupt_at } = Sections::read(&self.indexes, &[])?;
@@ -53,7 +56,7 @@ impl Snapshot {
         let mut tasks = Vec::new();
 
         // Clear the sections that have no header, no wanted index, or no rows.
-        for (section, header) in &headers {
+        for (section, header) in headers.iter().filter(|(of, _)| of.partition != INTERLEAVED) {
             let is_kept = header.is_some()
                 && stats.indexes.contains_key(&(section.keyspace, section.index))
                 && (counts.contains_key(&section.extent())
@@ -76,6 +79,8 @@ impl Snapshot {
                 stats.indexes.entry((section.keyspace, section.index)).or_default().add(&found);
             }
         }
+
+        self.survey_interleaved(wanted, spreads, &headers, &mut tasks)?;
 
         // Damage comes first, because it may have hidden a section from this survey.
         let tasks = corrupt_at.map_or(tasks, |key| vec![IndexTask::Repair(key)]);
@@ -171,16 +176,73 @@ impl IndexChunk {
         let mut first = section.keyspace.0.to_be_bytes().to_vec();
         push_escaped(&mut first, &spec.collection);
         first.truncate(first.len() - 2);
+        let is_interleaved = section.partition == INTERLEAVED;
+        let start = if is_interleaved { Bytes::new() } else { Bytes::from(first.clone()) };
         let header = SectionHeader::read(&tables.indexes, section)?;
-        let mut header =
-            header.unwrap_or_else(|| SectionHeader::new(spec, Some(first.clone().into())));
+        let mut header = header.unwrap_or_else(|| SectionHeader::new(spec, Some(start)));
         let Some(from) = header.next.take() else { return Ok(()) };
 
-        let specs = IndexSpecs::from([(section.index, spec.clone())]);
-        let mut changes = EntryChanges::default();
-        let span = KeySpan { from, to: successor(first).map(Bytes::from) };
+        let to = successor(first.clone()).map(Bytes::from);
+        let mut build = SectionBuild { section, header, changes: EntryChanges::default() };
+        let corrupt_at = if is_interleaved {
+            self.add_partitions(tables, &mut build, &from, &KeySpan { from: first.into(), to })?
+        } else {
+            self.add_rows(tables, &mut build, section.partition, &KeySpan { from, to })?
+        };
+        if let Some(key) = corrupt_at {
+            return tables.remove_corrupt_keys(&key, None, 1);
+        }
+
+        self.count += 1;
+        tables.put_header(section, &build.header)?;
+        self.written_bytes += tables.change_entries(build.changes)?;
+        Ok(())
+    }
+
+    /// Does the same as `add_rows` in each partition of the file, from the row key `from` on.
+    fn add_partitions(
+        &mut self,
+        tables: &RowTables<'_>,
+        build: &mut SectionBuild,
+        from: &[u8],
+        covered: &KeySpan,
+    ) -> Result<Option<Vec<u8>>, StoreFailure> {
+        let mut from = from.to_vec();
+        loop {
+            let (partition, corrupt_at) = next_partition(&tables.rows, &from)?;
+            let Some(partition) = partition.filter(|_| corrupt_at.is_none()) else {
+                return Ok(corrupt_at);
+            };
+            let mut span = covered.clone();
+            if let Some((_, position)) = split_partition(&from).filter(|(of, _)| *of == partition) {
+                span.from = span.from.max(Bytes::copy_from_slice(position));
+            }
+
+            let corrupt_at = self.add_rows(tables, build, partition, &span)?;
+            let prefix = encode_partition(partition);
+            if let Some(next) = &mut build.header.next {
+                *next = [&prefix[..], next].concat().into();
+            }
+            match successor(prefix.to_vec()) {
+                Some(next) if corrupt_at.is_none() && build.header.next.is_none() => from = next,
+                Some(_) | None => return Ok(corrupt_at),
+            }
+        }
+    }
+
+    /// Collects the entries of a span of rows. If the chunk becomes full, notes the next position in
+    /// the header. Returns a key beside a corrupt key.
+    fn add_rows(
+        &mut self,
+        tables: &RowTables<'_>,
+        build: &mut SectionBuild,
+        partition: Partition,
+        span: &KeySpan,
+    ) -> Result<Option<Vec<u8>>, StoreFailure> {
+        let SectionBuild { section, header, changes } = build;
+        let specs = IndexSpecs::from([(section.index, header.spec.clone())]);
         let mut ahead = tables.ahead.clone();
-        let corrupt_at = rows_within(&tables.rows, section.partition, &span, |key, value| {
+        rows_within(&tables.rows, partition, span, |key, value| {
             if self.is_full() {
                 header.next = Some(Bytes::copy_from_slice(key.position()));
                 return Ok(false);
@@ -192,24 +254,26 @@ impl IndexChunk {
                 RowsLeft { count: self.bounds.rows_max - self.count, ..left },
             );
 
-            let read = tables.objects.read(&key, value)?.filter(|(row, _)| !row.partial);
-            let object = read.and_then(|(_, bytes)| Object::decode(&bytes).ok());
-            let added = entries_of(Some(&specs), &key, object.as_ref());
+            let mut object = None;
+            if section.index != KEY_ORDER {
+                let read = tables.objects.read(&key, value)?.filter(|(row, _)| !row.partial);
+                object = read.and_then(|(_, bytes)| Object::decode(&bytes).ok());
+            }
+            let added = entries_in(section.partition, Some(&specs), &key, object.as_ref());
             self.weight += object.map_or(0, |object| object.weight());
             self.weight += changes.add(EntryChanges { removed: Vec::new(), added });
             self.count += 1;
             header.rows_count += 1;
             Ok(true)
-        })?;
-        if let Some(key) = corrupt_at {
-            return tables.remove_corrupt_keys(&key, None, 1);
-        }
-
-        self.count += 1;
-        tables.put_header(section, &header)?;
-        self.written_bytes += tables.change_entries(changes)?;
-        Ok(())
+        })
     }
+}
+
+/// What one chunk adds to a section.
+struct SectionBuild {
+    section: Section,
+    header: SectionHeader,
+    changes: EntryChanges,
 }
 
 /// Finding a section takes as long as reading so many row counts. Guess. The pause between sweeps

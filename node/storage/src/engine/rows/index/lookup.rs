@@ -17,30 +17,42 @@ use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::engine::rows::corrupt_keys::{Search, is_corrupt};
 use crate::engine::rows::snapshot::Snapshot;
-use crate::index::entry::{self, EntryRange, Section, entries_of};
+use crate::index::entry::{self, EntryRange, INTERLEAVED, Section};
 use crate::index::first::FirstEntries;
-use crate::index::{Found, IndexSearch, Indexes, LookupError, LookupRequest};
+use crate::index::{Found, IndexSearch, LookupError, LookupRequest};
 use crate::key::{RowKey, encode_partition, successor};
 use crate::row::SealedKind;
 use crate::rowset::VerifyReport;
 use crate::rules::StorageRule;
 
-use super::{SectionHeader, Sections, may_have_rows};
+use super::{KeptIndexes, SectionHeader, Sections, may_have_rows};
 
 /// Keys that the table lacks, because they lie between two intact neighbors. It is empty, or ends
 /// at the second one.
 type EntryGap = Range<Vec<u8>>;
 
 impl Snapshot {
-    /// Searches all indexes of a request in its present partition. They must share one snapshot,
-    /// because a flush can move a row from one index to another.
+    /// Searches all indexes of a request in some of this file's partitions, which ascend. They must
+    /// share one snapshot, because a flush can move a row from one index to another.
     pub(crate) fn look_up(
         &self,
         request: &mut LookupRequest,
+        partitions: &[Partition],
     ) -> Result<Result<(), LookupError>, StoreFailure> {
         for search in &mut request.searches {
-            if let Err(error) = self.search_section(search, &mut request.found)? {
-                return Ok(Err(error));
+            request.partition = partitions[0];
+            match self.search_interleaved(search, partitions, &mut request.found)? {
+                Some(Ok(())) => continue,
+                Some(Err(error)) => return Ok(Err(error)),
+                None => {}
+            }
+
+            for &partition in partitions {
+                request.partition = partition;
+                search.move_to(partition);
+                if let Err(error) = self.search_section(search, &mut request.found)? {
+                    return Ok(Err(error));
+                }
             }
         }
         Ok(Ok(()))
@@ -155,7 +167,7 @@ impl Snapshot {
 /// Compares the rows of a step of the scrub with the built sections of their partition.
 pub(in crate::engine::rows) struct IndexScrub<'a> {
     snapshot: &'a Snapshot,
-    built: Indexes,
+    built: KeptIndexes,
     /// Entries that must exist.
     expected: Vec<Vec<u8>>,
     /// The place of some damage in each section that has any.
@@ -167,21 +179,14 @@ impl<'a> IndexScrub<'a> {
         snapshot: &'a Snapshot,
         partition: Partition,
     ) -> Result<Self, StoreFailure> {
-        let Sections { headers, corrupt_at } =
-            Sections::read(&snapshot.indexes, &encode_partition(partition))?;
-        let mut built = Indexes::new();
-        for (section, header) in headers {
-            let spec = header
-                .filter(|header| header.next.is_none())
-                .map(|header| (section.index, header.spec));
-            built.entry(section.keyspace).or_default().extend(spec);
+        let mut built = KeptIndexes::default();
+        let mut lost = BTreeMap::new();
+        for of in [INTERLEAVED, partition] {
+            let mut sections = Sections::read(&snapshot.indexes, &encode_partition(of))?;
+            lost.extend(sections.corrupt_at.take().map(|key| (None, key)));
+            built.add(sections, |header| header.next.is_none());
         }
-        Ok(Self {
-            snapshot,
-            built,
-            expected: Vec::new(),
-            lost: corrupt_at.into_iter().map(|key| (None, key)).collect(),
-        })
+        Ok(Self { snapshot, built, expected: Vec::new(), lost })
     }
 
     /// Notes a whole row, and returns the weight of its entries.
@@ -190,7 +195,7 @@ impl<'a> IndexScrub<'a> {
         key: &RowKey,
         object: &Object,
     ) -> Result<usize, StoreFailure> {
-        let entries = entries_of(self.built.get(&key.keyspace()), key, Some(object));
+        let entries = self.built.entries(key, Some(object));
         let weight = entry::weight(&entries);
         self.expected.extend(entries);
         if self.expected.len() >= EXPECTED_COUNT_MAX {

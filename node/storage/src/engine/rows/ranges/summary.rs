@@ -133,6 +133,20 @@ impl Fanout {
     /// Adds the rank to the totals of a row. A large row has a rank more often, so ranges are
     /// limited in bytes, too.
     pub(crate) fn ranked(self, digest_key: &DigestKey, key: &RowKey, totals: Totals) -> Summary {
+        Summary { totals, root: None, rank: self.rank(digest_key, key, totals.bytes) }
+    }
+
+    /// Returns whether a row with an object of `object_bytes` begins a range.
+    pub(crate) fn is_bound(
+        self,
+        digest_key: &DigestKey,
+        key: &RowKey,
+        object_bytes: usize,
+    ) -> bool {
+        self.rank(digest_key, key, (key.as_bytes().len() + object_bytes) as u64) > 0
+    }
+
+    fn rank(self, digest_key: &DigestKey, key: &RowKey, bytes: u64) -> u8 {
         // With another key than that of the digests, neither hash tells anything about the other.
         let hash = blake3::keyed_hash(&digest_key.0.map(|byte| !byte), key.position());
         let lowest = u64::from_be_bytes(hash.as_bytes().as_chunks().0[0]);
@@ -140,10 +154,10 @@ impl Fanout {
 
         // The first hash decides whether the row begins a range: by a fixed chance, or by one that
         // grows with its size. The second decides on how many levels.
-        let is_bound = lowest.leading_zeros() >= self.rows_bits
-            || lowest / (u64::MAX / RANGE_BYTES) < totals.bytes;
+        let is_bound =
+            lowest.leading_zeros() >= self.rows_bits || lowest / (u64::MAX / RANGE_BYTES) < bytes;
         let rank = u8::try_from(1 + higher.leading_zeros() / self.children_bits).unwrap_or(u8::MAX);
-        Summary { totals, root: None, rank: if is_bound { rank.min(ROOT_LEVEL - 1) } else { 0 } }
+        if is_bound { rank.min(ROOT_LEVEL - 1) } else { 0 }
     }
 
     /// Returns whether these rows are too many for so many ranges of level 1.

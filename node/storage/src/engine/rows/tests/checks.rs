@@ -97,14 +97,8 @@ impl World {
             key_prefix: Bytes::new(),
             subtree: None,
         };
-        let mut request = ScanRequest {
-            id: ScanId(1),
-            range,
-            reverse,
-            rows_max: 3,
-            bytes_max: 400,
-            examination: None,
-        };
+        let mut request =
+            ScanRequest { id: ScanId(1), range, reverse, rows_max: 3, bytes_max: 400 };
         let mut found = Vec::new();
 
         loop {

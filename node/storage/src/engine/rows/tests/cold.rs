@@ -113,14 +113,7 @@ impl World {
             key_prefix: Bytes::new(),
             subtree: None,
         };
-        let request = ScanRequest {
-            id: ScanId(0),
-            range,
-            reverse,
-            rows_max,
-            bytes_max: 1 << 20,
-            examination: None,
-        };
+        let request = ScanRequest { id: ScanId(0), range, reverse, rows_max, bytes_max: 1 << 20 };
         assert_eq!(self.reader().scan(&request).unwrap().rows.len(), rows_max);
     }
 

@@ -81,7 +81,6 @@ impl World {
             reverse,
             rows_max: 9,
             bytes_max: 999,
-            examination: None,
         });
         page.is_ok_and(|page| page.rows.is_empty() && page.suspect.is_none())
     }

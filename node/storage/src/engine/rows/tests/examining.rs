@@ -3,7 +3,7 @@
 use shoal_protocol::codec::encode;
 use shoal_protocol::object::Digest;
 use shoal_protocol::peer::{
-    Detail, PageRow, PeerResponse, PeerScan, RangeSummary, Summarize, Summarizer,
+    Detail, PageRun, PeerResponse, PeerScan, RangeSummary, Summarize, Summarizer,
 };
 use shoal_protocol::query::{FieldPath, Predicate, Query, Test};
 
@@ -20,23 +20,24 @@ fn document(name: &str) -> Value {
 }
 
 fn count() -> Detail {
-    Detail::Matches { query: Bytes::new(), values: false }
+    Detail::Matches { query: Bytes::new(), values: false, counts: false }
 }
 
 /// Returns a filter for the rows that have the field `b`.
-fn filter() -> Detail {
+pub(super) fn filter() -> Detail {
     let has_b = Predicate { path: FieldPath::parse("b").unwrap(), test: Test::Exists(true) };
     let query = Query { conditions: vec![has_b], ..Query::default() };
-    Detail::Matches { query: encode(&query).freeze(), values: false }
+    Detail::Matches { query: encode(&query).freeze(), values: false, counts: false }
 }
 
-fn request(detail: Detail, wall: u64) -> PeerScan {
+pub(super) fn request(detail: Detail, wall: u64) -> PeerScan {
     let summarize = Summarize {
         detail,
         above_bytes: 0,
         conflict: Conflict::Siblings,
         has_votes: false,
         wall: WallTime(wall),
+        confirmed: Vec::new(),
     };
     PeerScan {
         partition: partition(0),
@@ -52,6 +53,7 @@ fn request(detail: Detail, wall: u64) -> PeerScan {
         to: None,
         summarize: Some(summarize),
         subtree: None,
+        further: Vec::new(),
     }
 }
 
@@ -108,7 +110,7 @@ impl IndexedStore {
         page.unwrap()
     }
 
-    fn response(&mut self, scan: &PeerScan) -> PeerResponse {
+    pub(super) fn response(&mut self, scan: &PeerScan) -> PeerResponse {
         self.begin(scan);
         response(scan, &self.finish())
     }
@@ -119,17 +121,17 @@ impl IndexedStore {
 }
 
 fn response(scan: &PeerScan, page: &ScanPage) -> PeerResponse {
-    assert!(page.finished && page.damaged.is_empty());
-    let mut rows = Vec::new();
+    assert!(page.damaged.is_empty() && !page.may_lack_rows);
+    let mut runs = Vec::new();
     for row in &page.rows {
         let (collection, key) = row.key.names();
-        let examined = row.examined.as_ref().unwrap();
-        rows.push(PageRow { collection, key, object: &row.object, examined });
+        let examined = row.examined.clone().unwrap();
+        runs.push(PageRun { collection, key, object: &row.object, examined });
     }
-    summarizer(scan).response(scan, &rows, true)
+    summarizer(scan).response(scan, runs, page.finished)
 }
 
-fn ranges(response: PeerResponse) -> Vec<RangeSummary> {
+pub(super) fn ranges(response: PeerResponse) -> Vec<RangeSummary> {
     let PeerResponse::Ranges(ranges) = response else { panic!("{response:?}") };
     ranges
 }
@@ -160,7 +162,7 @@ fn a_replica_that_sends_only_digests_copies_no_unflushed_object() {
     let mut rig = IndexedStore::with_documents();
     rig.begin(&request(Detail::Ranges, 0));
     let rows = rig.finish().rows;
-    assert!(rows.len() > LASTING_COUNT && rows.iter().all(|row| row.object.is_empty()));
+    assert!(!rows.is_empty() && rows.iter().all(|row| row.object.is_empty()));
 }
 
 #[test]
@@ -190,15 +192,28 @@ fn a_newer_delta_costs_a_count_only_the_decompression_of_its_own_row() {
 }
 
 #[test]
-fn a_delta_that_arrives_while_its_row_is_counted_is_joined_with_that_row() {
+fn a_delta_that_arrives_while_its_row_is_counted_does_not_delay_the_page() {
     let mut rig = IndexedStore::with_flushed_documents();
     let scan = request(count(), 0);
+    let before = rig.response(&scan);
     rig.begin(&scan);
-    rig.apply("c/1", &Operation::AddSibling { value: document("b") });
-    let during = ranges(response(&scan, &rig.finish()));
+    rig.apply("c/1", &Operation::Delete);
+    assert_eq!(response(&scan, &rig.finish()), before);
+}
+
+#[test]
+fn a_page_has_the_deltas_that_a_flush_takes_while_it_is_read() {
+    let mut rig = IndexedStore::with_flushed_documents();
+    rig.apply("c/1", &Operation::Delete);
+    rig.settle();
+    rig.begin(&request(count(), 0));
+    let read = rig.out.pop().unwrap();
+    let done = rig.complete(read).unwrap();
 
     rig.flush();
-    assert_eq!(during, rig.ranges(count(), 0));
+    rig.store.handle(done, &mut rig.out, &mut rig.events);
+    let page = ranges(response(&request(count(), 0), &rig.finish()));
+    assert_eq!(matches_count(&page), LASTING_COUNT);
 }
 
 #[test]

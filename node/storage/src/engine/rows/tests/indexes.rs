@@ -128,6 +128,10 @@ impl IndexedStore {
             StoreEffect::Rows(RowsEffect::Sweep(work)) => {
                 StoreDone::Swept(writer.sweep(&work, &mut |_| ()).unwrap().into())
             }
+            StoreEffect::Rows(RowsEffect::Drop(work)) => {
+                let (written, from) = writer.drop_rows(&work, &mut |_| ()).unwrap();
+                StoreDone::Dropped { work: DropRows { from, ..work }, written }
+            }
             StoreEffect::Rows(RowsEffect::RangeRepair(work)) => {
                 StoreDone::RangesRepaired(writer.repair_ranges(work).unwrap().into())
             }
@@ -140,10 +144,16 @@ impl IndexedStore {
             StoreEffect::Reads(ReadEffect::Scan(request)) => {
                 StoreDone::Scanned(reader.scan(&request).unwrap())
             }
-            StoreEffect::Reads(ReadEffect::Lookup(mut request)) => StoreDone::LookedUp(
-                LookedUp { result: reader.look_up(&mut request).unwrap(), request: *request }
-                    .into(),
-            ),
+            StoreEffect::Reads(ReadEffect::Examine(request)) => {
+                let fanout = writer.bounds.fanout;
+                let page = Snapshots::of_only(reader).examine(&request, fanout);
+                StoreDone::Examined(page.unwrap(), fanout)
+            }
+            StoreEffect::Reads(ReadEffect::Lookup(mut request)) => {
+                let partitions = request.partitions.clone();
+                let result = reader.look_up(&mut request, &partitions).unwrap();
+                StoreDone::LookedUp(LookedUp { result, request: *request }.into())
+            }
             StoreEffect::Wal(_)
             | StoreEffect::Rows(_)
             | StoreEffect::Reads(_)
@@ -152,10 +162,14 @@ impl IndexedStore {
     }
 
     fn bind(&mut self, name: &str, operation: &Operation) -> Object {
+        self.bind_at(key(name), operation)
+    }
+
+    pub(super) fn bind_at(&mut self, key: RowKey, operation: &Operation) -> Object {
         self.world.dots += 1;
         let n = self.world.dots;
         let total = operation.counter_path().map(|_| Totals::default().plus(3).unwrap());
-        let object = self.world.model.entry(key(name)).or_default();
+        let object = self.world.model.entry(key).or_default();
         let delta = bind(
             operation,
             &Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total },
@@ -181,7 +195,7 @@ impl IndexedStore {
     }
 
     /// Makes up to `count` sweeps.
-    fn sweep(&mut self, count: usize) {
+    pub(super) fn sweep(&mut self, count: usize) {
         for _ in 0..count {
             self.now.0 += 1_000_000;
             self.store.sweep(self.now, None, &mut self.out);
@@ -254,6 +268,7 @@ fn lookup_of(across: bool, ranges: &[LookupRange]) -> PeerLookup {
         entries_max: 20,
         below: false,
         by_key: None,
+        rows: None,
     }
 }
 

@@ -1,0 +1,185 @@
+//! A pass over the rows that a scan requests of one partition.
+//!
+//! Shape: the pass goes through the parts of the partition one after the other. It seeks past keys
+//! that are not requested, and can *jump* from one bound of the Merkle tree to the next.
+
+use std::cmp::Ordering;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::ops::RangeBounds;
+
+use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
+use shoal_protocol::id::Partition;
+
+use crate::effect::StoreFailure;
+use crate::engine::rows::ahead::{ReadAhead, RowsLeft};
+use crate::engine::rows::corrupt_keys::{Pass, Search};
+use crate::engine::rows::files::Snapshots;
+use crate::engine::rows::ranges::{Level, Totals};
+use crate::engine::rows::snapshot::Snapshot;
+use crate::key::RowKey;
+use crate::memtable::row_map::KeyBounds;
+use crate::read::sorted_rows::SortedRows;
+use crate::row::{Row, SealedKind};
+
+pub(super) struct PartitionPass<'a> {
+    files: &'a Snapshots,
+    rows: &'a SortedRows,
+    partition: Partition,
+    /// The number of the next part.
+    next_part: usize,
+    /// The present part; `pass` is `None` between two of them.
+    bounds: KeyBounds,
+    pass: Option<Pass<'a>>,
+    ahead: Option<ReadAhead>,
+    /// What the passes before `pass` have found; see `Pass::suspect`.
+    suspect: Option<Vec<u8>>,
+}
+
+/// A way from a bound of the Merkle tree to the next one.
+pub(super) struct Jump<'a> {
+    /// The row at the next bound. It is intact, and fits into a page.
+    pub(super) to: RowKey,
+    /// The rows between the two bounds.
+    pub(super) passed: Totals,
+    pass: Pass<'a>,
+}
+
+impl<'a> PartitionPass<'a> {
+    /// Creates a pass that stands before the first row.
+    pub(super) const fn new(
+        files: &'a Snapshots,
+        rows: &'a SortedRows,
+        partition: Partition,
+    ) -> Self {
+        Self {
+            files,
+            rows,
+            partition,
+            next_part: 0,
+            bounds: (Unbounded, Unbounded),
+            pass: None,
+            ahead: None,
+            suspect: None,
+        }
+    }
+
+    /// Moves to the next row, and returns its key; `None` at the end.
+    pub(super) fn advance(&mut self) -> Result<Option<RowKey>, StoreFailure> {
+        self.files.reading(self.partition);
+        loop {
+            if let Some(pass) = &mut self.pass
+                && pass.advance()?
+                && let Some((key, _)) = pass.entry()
+                && contains(&self.bounds, key)
+            {
+                match RowKey::decode(key) {
+                    Some(key) => return Ok(Some(key)),
+                    None => continue,
+                }
+            }
+
+            let Some(bounds) = self.rows.part(self.partition, self.next_part) else {
+                return Ok(None);
+            };
+            let pass = self.seek(if self.rows.reverse { &bounds.1 } else { &bounds.0 })?;
+            self.continue_with(pass);
+            self.bounds = bounds;
+            self.next_part += 1;
+        }
+    }
+
+    /// Does the same from the present row, and skips its neighbors if its key is not requested.
+    pub(super) fn advance_from(&mut self, key: &RowKey) -> Result<Option<RowKey>, StoreFailure> {
+        if let Some(start) = self.rows.skip_from(key) {
+            let pass = self.seek(&start)?;
+            self.continue_with(pass);
+        }
+        self.advance()
+    }
+
+    /// Returns the file and the value of the present row.
+    pub(super) fn row(&self) -> (&'a Snapshot, &[u8]) {
+        let (_, value) = self.pass.as_ref().and_then(Pass::entry).expect("the pass is at a row");
+        (self.files.reading(self.partition), value)
+    }
+
+    /// Fetches the next rows from the disk, if the present one had to wait for it.
+    pub(super) fn read_ahead(&mut self, left: RowsLeft) {
+        let Some((key, _)) = self.pass.as_ref().and_then(Pass::entry) else { return };
+        let end = if self.rows.reverse { &self.bounds.0 } else { &self.bounds.1 };
+        let ahead = self.ahead.get_or_insert_with(|| self.files.of(self.partition).read_ahead());
+        ahead.rows(key, end.as_ref().map(RowKey::as_bytes), left);
+    }
+
+    /// Returns the jump from the present row, which has the totals `own`. Returns `None` unless the
+    /// tree has a bound at this row, and an undamaged range with further rows beyond it.
+    pub(super) fn find_jump(
+        &self,
+        key: &RowKey,
+        own: Totals,
+    ) -> Result<Option<Jump<'a>>, StoreFailure> {
+        // A range begins with the row at its bound. So a descending pass needs the range before.
+        let file = self.files.reading(self.partition);
+        let reverse = self.rows.reverse;
+        let next = if reverse { Included(key.position()) } else { Excluded(key.position()) };
+        let (range, _) = Level::lowest(self.partition).find_before(&file.ranges, next)?;
+        let (near, far) = if reverse {
+            (range.span.to.as_ref(), Some(&range.span.from))
+        } else {
+            (Some(&range.span.from), range.span.to.as_ref())
+        };
+        let totals = range.totals();
+        if near.is_none_or(|near| near != key.position()) || totals.rows < 2 || totals.damaged > 0 {
+            return Ok(None);
+        }
+        let to = far.and_then(|far| RowKey::at(self.partition, far));
+        let Some(to) = to.filter(|to| contains(&self.bounds, to.as_bytes())) else {
+            return Ok(None);
+        };
+
+        // A forced bound may have no row.
+        let mut pass = self.seek(&Included(to.clone()))?;
+        pass.advance()?;
+        let row =
+            pass.entry().filter(|(found, _)| *found == to.as_bytes() && pass.suspect.is_none());
+        let row = row.and_then(|(key, value)| Row::decode(key, value));
+        let Some(row) =
+            row.filter(|row| !row.partial && row.size.plain <= PAGE_OBJECT_BYTES_MAX as usize)
+        else {
+            return Ok(None);
+        };
+        let first = if reverse { Totals::of_row(&to, row.digest, row.size, false) } else { own };
+        Ok(Some(Jump { to, passed: totals.minus(first), pass }))
+    }
+
+    /// Moves to the end of a jump, and returns the key there.
+    pub(super) fn take_jump(&mut self, jump: Jump<'a>) -> RowKey {
+        self.continue_with(jump.pass);
+        jump.to
+    }
+
+    pub(super) fn order(&self, a: &RowKey, b: &RowKey) -> Ordering {
+        self.rows.order(a, b)
+    }
+
+    /// Returns a key beside the first corrupt key that the pass has met.
+    pub(super) fn into_suspect(self) -> Option<Vec<u8>> {
+        self.suspect.or_else(|| self.pass?.suspect)
+    }
+
+    fn seek(&self, start: &Bound<RowKey>) -> Result<Pass<'a>, StoreFailure> {
+        let start = start.as_ref().map(RowKey::as_bytes);
+        let search = Search { kind: SealedKind::Row, start, reverse: self.rows.reverse };
+        search.begin(&self.files.reading(self.partition).rows)
+    }
+
+    fn continue_with(&mut self, pass: Pass<'a>) {
+        let suspect = self.pass.replace(pass).and_then(|earlier| earlier.suspect);
+        self.suspect = self.suspect.take().or(suspect);
+    }
+}
+
+fn contains((from, to): &KeyBounds, key: &[u8]) -> bool {
+    let bounds = (from.as_ref().map(RowKey::as_bytes), to.as_ref().map(RowKey::as_bytes));
+    RangeBounds::<[u8]>::contains(&bounds, key)
+}
