@@ -27,6 +27,7 @@
 mod abandoned;
 mod admission;
 mod call;
+mod gathering;
 mod hot;
 mod invariants;
 mod metrics;
@@ -51,6 +52,7 @@ use self::admission::queued::QueuedWork;
 use self::admission::shedding::{PermitEnd, Shedding};
 use self::admission::waiting::Waiting;
 use self::call::{Origin, ReplySlot};
+use self::gathering::HeldReads;
 pub use self::hot::HotCollection;
 use self::hot::HotCollections;
 pub use self::metrics::{CoordinatorMetrics, Times};
@@ -126,6 +128,7 @@ pub struct Coordinator<T> {
     no_caller: T,
     full_replicas: FullReplicas,
     hint_authors: HintAuthors,
+    held_reads: HeldReads,
     /// A reused buffer for the replica requests of one step; empty between steps.
     requests: Vec<(OutgoingRequest<()>, bool)>,
 }
@@ -206,6 +209,7 @@ impl<T: Copy> Coordinator<T> {
             no_caller: T::default(),
             full_replicas: FullReplicas::default(),
             hint_authors: HintAuthors::new(first_id, limits),
+            held_reads: HeldReads::default(),
             requests: Vec::new(),
         }
     }
@@ -364,6 +368,7 @@ impl<T: Copy> Coordinator<T> {
         self.start_waiting(cluster, out);
         self.fire_timers(cluster, out);
         self.wake_tasks(cluster, out);
+        self.gather_reads(cluster, out);
     }
 
     /// Returns the operations of the selected client requests, the oldest first.
@@ -520,6 +525,9 @@ impl<T: Copy> Coordinator<T> {
             self.timers.insert((at, id));
         }
 
+        if matches!(entry.op, Op::Gather(_)) {
+            return self.end_gather(cluster, id, out);
+        }
         let reads_rows = matches!(entry.op, Op::Scan(_));
         self.respond_once(cluster, id, step, out);
         if reads_rows {

@@ -26,6 +26,7 @@ pub(crate) mod busy_keys;
 mod cluster_view;
 mod effect;
 pub(crate) mod flow_control;
+pub(crate) mod gather;
 pub(crate) mod op;
 pub(crate) mod proposing;
 pub(crate) mod read;

@@ -12,6 +12,7 @@
 //! | `fairness`, `scheduler`, `backpressure` | sharing the processor and the disk among clients |
 //! | `minting`, `minter`, `authors` | writes of clients without a session |
 //! | `loading` | pages of bulk loads |
+//! | `named` | reads of many keys |
 //! | `voting` | the acceptor of Paxos |
 //! | `pages`, `lookup`, `watching`, `backup` | scans, queries, watches and backups |
 //! | `losses`, `refills`, `repaired` | data that was lost, and data that repair has brought |
@@ -40,6 +41,7 @@ mod losses;
 mod merge_checks;
 mod minter;
 mod minting;
+mod named;
 mod oversize;
 mod pages;
 mod refills;
@@ -77,6 +79,7 @@ use self::backup::KeysRequest;
 use self::loading::OpenPages;
 use self::lookup::{NamedPage, RunningLookup};
 use self::minter::Minter;
+use self::named::RunningNamedRead;
 use self::oversize::Oversize;
 use self::pages::RunningScan;
 pub(crate) use self::refills::REFILLS_BLOB;
@@ -201,6 +204,7 @@ pub struct Replica<T> {
     feeds: BTreeMap<FeedId, KeysRequest<T>>,
     lookups: BTreeMap<LookupId, RunningLookup<T>>,
     named_pages: BTreeMap<ScanId, NamedPage<T>>,
+    named_reads: BTreeMap<ScanId, RunningNamedRead<T>>,
     watches: Watchers<T>,
     pages: OpenPages<T>,
 
@@ -277,6 +281,7 @@ impl<T: Clone> Replica<T> {
             feeds: BTreeMap::new(),
             lookups: BTreeMap::new(),
             named_pages: BTreeMap::new(),
+            named_reads: BTreeMap::new(),
             watches: Watchers::default(),
             pages: OpenPages::new(),
             store_effects: Vec::new(),
@@ -323,6 +328,7 @@ impl<T: Clone> Replica<T> {
             + self.feeds.len()
             + self.lookups.len()
             + self.named_pages.len()
+            + self.named_reads.len()
             + self.pages.len()
     }
 
@@ -341,7 +347,10 @@ impl<T: Clone> Replica<T> {
     /// Returns the tenant for which a page is read.
     pub(crate) fn scanner(&self, id: ScanId) -> Tenant {
         let of_scan = self.scans.get(&id).and_then(|scan| scan.tenant);
-        of_scan.or_else(|| self.named_pages.get(&id)?.tenant).unwrap_or(Tenant::BACKGROUND)
+        of_scan
+            .or_else(|| self.named_pages.get(&id)?.tenant)
+            .or_else(|| self.named_reads.get(&id)?.tenant)
+            .unwrap_or(Tenant::BACKGROUND)
     }
 
     /// Returns whether responses wait for the disk, and it has synced nothing for long.
@@ -493,6 +502,9 @@ impl<T: Clone> Replica<T> {
             StoreEvent::Scanned { id, page } if let Some(named) = self.named_pages.remove(&id) => {
                 out.push(self.named_rows_read(named, page))
             }
+            StoreEvent::Scanned { id, page } if let Some(named) = self.named_reads.remove(&id) => {
+                out.push(self.named_objects_read(named, page))
+            }
             StoreEvent::Scanned { id, page } => {
                 out.push(match self.scans.remove(&id) {
                     Some(RunningScan { from, tenant, request, summarizer }) => {
@@ -568,6 +580,7 @@ impl<T: Clone> Replica<T> {
         unserved.extend(take(&mut self.feeds).into_values().map(|request| request.from));
         unserved.extend(take(&mut self.lookups).into_values().map(|lookup| lookup.from));
         unserved.extend(take(&mut self.named_pages).into_values().map(|named| named.from));
+        unserved.extend(take(&mut self.named_reads).into_values().map(|named| named.from));
         unserved.extend(self.parked.take_if(|_| true).into_iter().map(|incoming| incoming.from));
         unserved.extend(self.scheduler.take_all().into_iter().map(|incoming| incoming.from));
         unserved.extend(self.watches.take_all());

@@ -215,6 +215,8 @@ pub enum Rule {
     NamedKeysAreRead,
     /// The row that comes with an entry counts only if a quorum has sent the same digest.
     NamedRowsAreCompared,
+    /// The object that one replica has sent for a batch counts only if a quorum has its digest.
+    GatheredCopiesAreCompared,
     /// The conditions of a query need only hold together for the merged row.
     OneFieldAtReplicas,
     /// The wild keys of every response are read.
@@ -402,11 +404,12 @@ impl Rule {
     ];
 
     /// The rules of queries.
-    pub const QUERIES: [Self; 19] = [
+    pub const QUERIES: [Self; 20] = [
         Self::QuorumNamesKeys,
         Self::CaughtUpNamesKeys,
         Self::NamedKeysAreRead,
         Self::NamedRowsAreCompared,
+        Self::GatheredCopiesAreCompared,
         Self::OneFieldAtReplicas,
         Self::WildKeysEveryResponse,
         Self::OwnPositionOnly,

@@ -7,6 +7,7 @@
 //! replica (docs/design/storage.md#the-visible-object).
 
 mod filter;
+mod named;
 mod refusal;
 mod scan;
 mod stream;
@@ -43,6 +44,7 @@ use crate::transaction::StepResult;
 use crate::watch::{WatchRequest, WatchResponse};
 
 pub use filter::{Mismatch, RowFilter};
+pub use named::{NAMED_KEYS_MAX, NamedKeys, NamedObject, NamedObjects};
 pub use refusal::Refusal;
 pub use scan::{ListRequest, PeerScan};
 pub use stream::LinkStream;
@@ -264,6 +266,8 @@ pub enum ReplicaRequest {
     /// Name keys from an index. Response: `Entries`, once the writes that have shaped
     /// it are synced.
     Lookup(Box<PeerLookup>),
+    /// Read several objects, or only their digests. Response: `Named`, once they are synced.
+    Named(Box<NamedKeys>),
     /// Read several lists. Response: `Batch`.
     Batch {
         /// The keyspace of all lists.
@@ -308,6 +312,7 @@ impl ReplicaRequest {
             Self::Scan(scan) => scan.keyspace,
             Self::ChangedKeys(request) => request.keyspace,
             Self::Lookup(lookup) => lookup.keyspace,
+            Self::Named(named) => named.keyspace,
             Self::Batch { keyspace, .. } => *keyspace,
         }
     }
@@ -330,6 +335,7 @@ impl ReplicaRequest {
             | Self::Scan(_)
             | Self::ChangedKeys(_)
             | Self::Lookup(_)
+            | Self::Named(_)
             | Self::Batch { .. } => None,
         }
     }
@@ -363,14 +369,15 @@ impl ReplicaRequest {
             | Self::Scan(_)
             | Self::ChangedKeys(_)
             | Self::Lookup(_)
+            | Self::Named(_)
             | Self::Batch { .. }
             | Self::Propose(_)
             | Self::Vote { .. } => None,
         }
     }
 
-    /// Returns the partition, if the keyspace has this replication class. For a scan or a
-    /// lookup it is the first one that it names, and for a batch it means nothing.
+    /// Returns the partition, if the keyspace has this replication class. For a request of
+    /// several it is the first one, and for a batch it means nothing.
     #[must_use]
     pub fn partition(&self, class: ReplicationClass) -> Partition {
         match self {
@@ -390,6 +397,10 @@ impl ReplicaRequest {
             Self::Lookup(lookup) => {
                 lookup.each_partition().next().unwrap_or(Partition { class, index: 0 })
             }
+            Self::Named(named) => named
+                .places()
+                .next()
+                .map_or(Partition { class, index: 0 }, |at| at.partition(class)),
             Self::Batch { .. } => Partition { class, index: 0 },
         }
     }
@@ -621,6 +632,8 @@ pub enum PeerResponse {
     },
     /// A page of an index.
     Entries(IndexPage),
+    /// The objects of named keys.
+    Named(NamedObjects),
     /// The progress of each index that the receiver knows.
     Indexes(Vec<(IndexId, IndexProgress)>),
     /// The bytes of each requested subtree in the requested partitions; empty if there were none.
@@ -649,6 +662,8 @@ impl PeerResponse {
                 | Self::Rows { .. }
                 | Self::Summaries { .. }
                 | Self::Ranges(_)
+                | Self::Entries(_)
+                | Self::Named(_)
                 | Self::Watch(WatchResponse::Shown(_))
         )
     }
@@ -664,6 +679,8 @@ impl PeerResponse {
             row.object.as_ref().map_or(0, Bytes::len)
         } else if let Self::Entries(page) = self {
             page.bytes_count()
+        } else if let Self::Named(named) = self {
+            named.objects.iter().filter_map(|each| each.object.as_ref()).map(Bytes::len).sum()
         } else if let Self::Stepped(result) = self {
             result.shown_bytes()
         } else if let Self::Voted(voted) = self {

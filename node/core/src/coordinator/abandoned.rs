@@ -106,7 +106,7 @@ impl<T: Copy> Coordinator<T> {
                 });
             } else if matches!(
                 ended.op,
-                Op::Read(_) | Op::Write(_) | Op::Proposing(_) | Op::Watch(_)
+                Op::Read(_) | Op::Write(_) | Op::Proposing(_) | Op::Watch(_) | Op::Gather(_)
             ) {
                 self.flow.withdraw(request_id);
             } else if matches!(ended.op, Op::Scan(_))

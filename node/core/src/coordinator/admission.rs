@@ -300,7 +300,7 @@ impl<T: Copy> Coordinator<T> {
                     self.waiting.push(cluster.now.instant, &client.account, id);
                     self.start_waiting(cluster, out);
                 } else {
-                    self.step(cluster, id, out, Op::start);
+                    self.start_op(cluster, id, out);
                 }
             }
         }

@@ -51,7 +51,7 @@ impl<T: Copy> Coordinator<T> {
                 Op::Write(write) => write.check_invariants()?,
                 Op::Scan(scan) => scan.check_invariants()?,
                 Op::Watch(watch) => watch.check_invariants()?,
-                Op::Changes(_) | Op::Proposing(_) => {}
+                Op::Changes(_) | Op::Proposing(_) | Op::Gather(_) => {}
             }
         }
 

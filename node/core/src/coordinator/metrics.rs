@@ -49,7 +49,7 @@ impl CoordinatorMetrics {
             Op::Proposing(proposing) if proposing.waits_for_turn() => {}
             Op::Proposing(proposing) if proposing.is_write() => self.writes.note(took),
             Op::Proposing(_) => self.reads.note(took),
-            Op::Scan(_) | Op::Watch(_) | Op::Changes(_) => {}
+            Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Gather(_) => {}
         }
     }
 

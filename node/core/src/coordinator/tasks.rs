@@ -129,7 +129,7 @@ impl<T: Copy> Coordinator<T> {
                 TaskStep::Run { op, view, deadline } => {
                     // If the view has changed since, `step` adds its quorums.
                     let op = self.insert(ClusterView { view, ..cluster }, reply(0), deadline, op);
-                    self.step(cluster, op, out, Op::start);
+                    self.start_op(cluster, op, out);
                 }
                 TaskStep::Decide(gated, verdict) => {
                     self.step_task(cluster, gated, out, |task, cx| {

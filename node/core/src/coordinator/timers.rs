@@ -23,6 +23,7 @@ impl<T: Copy> Coordinator<T> {
                 self.shared_polls.next_deadline(),
                 self.abandoned.next_deadline(),
                 self.gate.next_deadline(),
+                self.held_reads.since,
             ])
             .flatten()
             .min()

@@ -280,8 +280,8 @@ impl Node {
     }
 }
 
-/// Returns the partitions that a request concerns. That is only `first`, except for a scan or an
-/// index lookup, which can cover several.
+/// Returns the partitions that a request concerns. That is only `first`, except for a scan, an
+/// index lookup and named keys, which can cover several.
 fn requested_partitions(
     first: Partition,
     request: &ReplicaRequest,
@@ -293,7 +293,13 @@ fn requested_partitions(
     } else {
         &[]
     };
-    std::iter::once(first).chain(further.iter().map(move |&index| Partition { index, ..first }))
+    let further = further.iter().map(move |&index| Partition { index, ..first });
+
+    let named = if let ReplicaRequest::Named(named) = request { Some(named) } else { None };
+    let named = named.into_iter().flat_map(|named| named.places().skip(1));
+    std::iter::once(first)
+        .chain(further)
+        .chain(named.map(move |place| place.partition(first.class)))
 }
 
 #[cfg(test)]

@@ -59,6 +59,7 @@ pub(super) const fn kind(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Scan(_) => "scan",
         ReplicaRequest::ChangedKeys(_) => "changed keys",
         ReplicaRequest::Lookup(_) => "lookup",
+        ReplicaRequest::Named(_) => "get many",
         ReplicaRequest::Batch { .. } => "lists",
         ReplicaRequest::Validate { .. } => "validate",
         ReplicaRequest::Mint { .. } => "mint",

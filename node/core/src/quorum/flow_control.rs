@@ -341,6 +341,7 @@ fn weight(request: &ReplicaRequest) -> usize {
     match request {
         ReplicaRequest::Scan(scan) => scan.bytes_max as usize + request.query_bytes(),
         ReplicaRequest::Batch { lists, .. } => lists.iter().map(ListRequest::bytes_max).sum(),
+        ReplicaRequest::Named(named) => named.message_bytes_max(),
         ReplicaRequest::ChangedKeys(request) => usize::from(request.reads_keys()) * FEED_KEYS_BYTES,
         // This leaves out the keys of rows with too many values to be indexed. They are rare, and
         // the replica's link queue charges and limits them.

@@ -10,6 +10,7 @@ use shoal_protocol::peer::PeerResponse;
 
 use super::ClusterView;
 use super::backup::{ChangeListing, ListingSubject};
+use super::gather::Gather;
 use super::proposing::Proposing;
 use super::read::Read;
 use super::scan::ScanPages;
@@ -26,6 +27,8 @@ pub(crate) enum Op {
     Watch(Box<Watch>),
     Changes(Box<ChangeListing>),
     Proposing(Box<Proposing>),
+    /// The first requests of many reads. No client waits for it.
+    Gather(Box<Gather>),
 }
 
 impl Op {
@@ -110,7 +113,11 @@ impl Op {
         match self {
             Self::Read(read) => Some(read.partition),
             Self::Write(write) => Some(write.partition),
-            Self::Scan(_) | Self::Watch(_) | Self::Changes(_) | Self::Proposing(_) => None,
+            Self::Scan(_)
+            | Self::Watch(_)
+            | Self::Changes(_)
+            | Self::Proposing(_)
+            | Self::Gather(_) => None,
         }
     }
 
@@ -128,7 +135,11 @@ impl Op {
         match self {
             Self::Watch(watch) => watch.unconfirmed_keyspace(),
             Self::Read(read) => read.unconfirmed_keyspace(),
-            Self::Write(_) | Self::Scan(_) | Self::Changes(_) | Self::Proposing(_) => None,
+            Self::Write(_)
+            | Self::Scan(_)
+            | Self::Changes(_)
+            | Self::Proposing(_)
+            | Self::Gather(_) => None,
         }
     }
 
@@ -145,6 +156,7 @@ impl Op {
             Self::Watch(watch) => watch.start(cx),
             Self::Changes(listing) => listing.start(cx),
             Self::Proposing(proposing) => proposing.send_to_next(cx),
+            Self::Gather(gather) => gather.start(cx),
         }
     }
 
@@ -162,6 +174,7 @@ impl Op {
             Self::Watch(watch) => watch.on_response(cx, from, id, response),
             Self::Changes(listing) => listing.on_response(cx, from, response),
             Self::Proposing(proposing) => proposing.on_response(cx, from, response),
+            Self::Gather(gather) => gather.on_response(id, response),
         }
     }
 
@@ -174,6 +187,7 @@ impl Op {
             Self::Watch(watch) => watch.lost(cx, node),
             Self::Changes(listing) => listing.lost(cx, node),
             Self::Proposing(proposing) => proposing.lost(cx, node),
+            Self::Gather(gather) => gather.lost(node),
         }
     }
 
@@ -191,6 +205,8 @@ impl Op {
             Self::Watch(watch) => watch.expired(cx),
             Self::Changes(listing) => listing.expired(cx),
             Self::Proposing(proposing) => proposing.give_up(),
+            // Its reads have the same deadline.
+            Self::Gather(_) => Step::Pending,
         }
     }
 
@@ -203,6 +219,7 @@ impl Op {
             Self::Changes(listing) => listing.woken(cx),
             Self::Scan(scan) => scan.woken(cx),
             Self::Proposing(proposing) => proposing.woken(cx),
+            Self::Gather(gather) => gather.woken(cx),
         }
     }
 
@@ -214,7 +231,7 @@ impl Op {
             Self::Scan(scan) => scan.view_changed(cx),
             Self::Watch(watch) => watch.view_changed(cx),
             Self::Changes(listing) => listing.view_changed(cx),
-            Self::Proposing(_) => {}
+            Self::Proposing(_) | Self::Gather(_) => {}
         }
     }
 
@@ -227,6 +244,7 @@ impl Op {
             Self::Watch(watch) => watch.is_finished(),
             Self::Changes(listing) => listing.is_finished(),
             Self::Proposing(proposing) => proposing.is_finished(),
+            Self::Gather(gather) => gather.is_finished(),
         }
     }
 
@@ -238,6 +256,7 @@ impl Op {
             Self::Watch(watch) => watch.held_bytes(),
             Self::Changes(listing) => listing.held_bytes(),
             Self::Write(write) => write.held_bytes(),
+            Self::Gather(gather) => gather.held_bytes(),
             Self::Scan(_) | Self::Proposing(_) => 0,
         }
     }
@@ -251,7 +270,7 @@ impl Op {
             Self::Scan(scan) => scan.unmerged_bytes(),
             Self::Watch(watch) => watch.unmerged_bytes(),
             Self::Changes(listing) => listing.held_bytes(),
-            Self::Write(_) | Self::Proposing(_) => 0,
+            Self::Write(_) | Self::Proposing(_) | Self::Gather(_) => 0,
         };
         response.shown_bytes().max(earlier_bytes)
     }

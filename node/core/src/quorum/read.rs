@@ -43,6 +43,7 @@
 //! | the client must see its own earlier writes | `min_context` | `look_for_min_ctx` |
 //! | the response must wait for the repairs | `blocking` | `decide_blocking` |
 //! | a write needs only a part of the object | `partial` | `Read::partial`, `read_whole` |
+//! | the read is one of a batch | `gathered` | `start_with` |
 //! | a backup needs certain replicas | `pinned` | `pin` |
 //! | the key moves to other nodes meanwhile | `layout_change` | `view_changed` |
 //!
@@ -54,6 +55,7 @@
 
 mod blocking;
 mod creating;
+mod gathered;
 pub(crate) mod hedge;
 mod layout_change;
 mod merged;

@@ -39,7 +39,7 @@ pub(crate) fn reserve(
         // Never refused, because a replica may have the write. The client's next reads are refused
         // instead.
         Op::Write(_) if needed > reservation.bytes() => reservation.set(needed),
-        Op::Write(_) => {}
+        Op::Write(_) | Op::Gather(_) => {}
         // A watch waits for long, so it gives back what it has needed only at its start.
         Op::Watch(_) if needed <= OP_BYTES && OP_BYTES < reservation.bytes() => {
             reservation.set(OP_BYTES)

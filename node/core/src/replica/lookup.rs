@@ -12,6 +12,7 @@ use shoal_protocol::index::{IndexEntry, IndexPage, PeerLookup};
 use shoal_protocol::peer::{PeerResponse, Refusal, Summarizer};
 use shoal_storage::{LookupId, RowKey, ScanPage};
 
+use super::named::NAMED_ROW_BYTES;
 use super::serving::{RequestContext, Unserved};
 use super::{Replica, ReplicaEffect};
 
@@ -136,5 +137,3 @@ impl<T: Clone> Replica<T> {
 
 /// Bytes that are charged for each entry that a page by key has searched: those of a short entry.
 const SEARCHED_ENTRY_BYTES: usize = 32;
-/// Bytes that are charged for finding a row by its key. Guess: those of a small row.
-const NAMED_ROW_BYTES: usize = 256;

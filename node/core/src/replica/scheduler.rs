@@ -119,7 +119,9 @@ impl Need {
                 Some(Self::Object(RowKey::new(incoming.partition, place)))
             }
             ReplicaRequest::ChangedKeys(request) => request.reads_keys().then_some(Self::Scan),
-            ReplicaRequest::Scan(_) | ReplicaRequest::Lookup(_) => Some(Self::Scan),
+            ReplicaRequest::Scan(_) | ReplicaRequest::Lookup(_) | ReplicaRequest::Named(_) => {
+                Some(Self::Scan)
+            }
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::StoreHint { .. }
             | ReplicaRequest::Relay { .. }

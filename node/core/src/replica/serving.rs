@@ -175,6 +175,7 @@ impl<T: Clone> Replica<T> {
             // Paxos, watches, queries, backups and scans.
             ReplicaRequest::Vote { place, request } => self.vote(cx, &key(place), request),
             ReplicaRequest::Watch(request) => self.serve_watch(cx, request),
+            ReplicaRequest::Named(request) => self.read_named(cx, request),
             ReplicaRequest::Lookup(lookup) => self.look_up(cx, lookup),
             ReplicaRequest::ChangedKeys(request) => {
                 self.list_changes(cx, *request);

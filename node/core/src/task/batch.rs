@@ -76,6 +76,10 @@ impl Batch {
         }
     }
 
+    pub(crate) const fn items_count(&self) -> usize {
+        self.results.len()
+    }
+
     /// Notes until when the result at `index` may be sent.
     pub(crate) fn limit_result(&mut self, index: usize, validity: Validity) {
         self.limited.push((index, validity));

@@ -10,7 +10,7 @@ use shoal_core::rules::Rule;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::client::{
-    BatchItem, ClientRequest, ClientResponse, DataRequest, Find, KeyspaceKind, KeyspaceLayout,
+    BatchItem, ClientRequest, ClientResponse, DataRequest, Find, Get, KeyspaceKind, KeyspaceLayout,
     KeyspaceSpec, Operate, OperateOnCopy, QuorumMode, Scan, ScanScope,
 };
 use shoal_protocol::id::{Actor, KeyspaceId};
@@ -169,6 +169,51 @@ fn a_missed_write_to_a_named_row_is_seen() -> bool {
     let mut replicas = Replicas::new();
     replicas.put(ALL, "x.a", "1").put(WITHOUT_0, "x.b", "2");
     replicas.find(r#"{"where": {"a": 1, "b": 2}}"#) == "x"
+}
+
+/// Returns whether a batch of gets shows what `replace` has written to `keys`.
+fn batch_shows_replaced(
+    stage: &mut Stage,
+    keyspace: KeyspaceId,
+    replaced: &BTreeMap<String, Object>,
+    keys: &[String],
+) -> bool {
+    let get = |key: &String| {
+        let place = Place { keyspace, collection: "room".into(), key: key.clone().into() };
+        BatchItem::Get(Get { place, r: None, min_ctx: None, level: None })
+    };
+    let batch = ClientRequest::Batch(keys.iter().map(get).collect());
+    let ClientResponse::Batch(results) = stage.demand(&batch) else { panic!("no batch") };
+    assert_eq!(results.len(), keys.len());
+    keys.iter().zip(results).all(|(key, result)| {
+        let expected = replaced.get(key).cloned().unwrap_or_default().encode();
+        matches!(result, Ok(ClientResponse::Got(got)) if got.object == expected)
+    })
+}
+
+fn a_batch_of_gets_sees_what_its_replica_has_missed() -> bool {
+    let mut replicas = Replicas::new();
+    let keys = Vec::from_iter((0..20).map(|number| format!("k{number}")));
+    for key in &keys[1..] {
+        replicas.replace(ALL, key, "1");
+    }
+    replicas.replace(WITHOUT_0, "k7", "2");
+    batch_shows_replaced(&mut replicas.stage, replicas.keyspace, &replicas.replaced, &keys)
+}
+
+#[test]
+fn a_batch_of_gets_takes_few_messages_between_equal_replicas() {
+    let mut replicas = Replicas::new();
+    let keys = Vec::from_iter((0..200).map(|number| format!("k{number}")));
+    for key in &keys {
+        replicas.replace(ALL, key, "1");
+    }
+
+    let Replicas { stage, keyspace, replaced, .. } = &mut replicas;
+    let [_, idle_count, _] = stage.traffic(|_| ());
+    let [_, messages_count, _] =
+        stage.traffic(|stage| assert!(batch_shows_replaced(stage, *keyspace, replaced, &keys)));
+    assert!(messages_count < idle_count + 30, "{messages_count} messages, {idle_count} if idle");
 }
 
 fn a_replaced_value_is_not_found() -> bool {
@@ -455,6 +500,7 @@ scripts! {
     a_replica_that_catches_up_names_no_keys: a_write_is_found_beside_a_wiped_replica needs CaughtUpNamesKeys;
     a_named_key_is_read_from_a_quorum: a_replaced_value_is_not_found needs NamedKeysAreRead;
     a_named_row_counts_only_where_digests_are_equal: a_missed_write_to_a_named_row_is_seen needs NamedRowsAreCompared;
+    a_gathered_copy_counts_only_where_digests_are_equal: a_batch_of_gets_sees_what_its_replica_has_missed needs GatheredCopiesAreCompared;
     conditions_are_checked_on_the_merged_row: fields_of_two_replicas_match_together needs OneFieldAtReplicas;
     the_wild_keys_of_every_response_are_read: a_row_that_becomes_wild_is_found needs WildKeysEveryResponse;
     one_lookup_reads_all_indexes_of_an_or: a_row_that_changes_its_branch_is_found needs UnionsAreOneList;

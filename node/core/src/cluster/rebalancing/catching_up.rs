@@ -83,6 +83,7 @@ impl Rebalancing {
             | ReplicaRequest::Scan(_)
             | ReplicaRequest::ChangedKeys(_)
             | ReplicaRequest::Lookup(_)
+            | ReplicaRequest::Named(_)
             | ReplicaRequest::Batch { .. }
             | ReplicaRequest::Held { .. } => {
                 Rule::NeverAbsent.is_broken()

@@ -30,6 +30,7 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::Relay { .. } => "relay".into(),
         ReplicaRequest::ChangedKeys(_) => "changed keys".into(),
         ReplicaRequest::Lookup(_) => "lookup".into(),
+        ReplicaRequest::Named(named) => format!("{} keys", named.keys.len()),
         ReplicaRequest::Batch { lists, .. } => format!("{} lists", lists.len()),
         ReplicaRequest::Watch(
             WatchRequest::Changes { after, .. } | WatchRequest::PartitionChanges { after, .. },
@@ -73,6 +74,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::Lapsed { .. }
         | PeerResponse::ChangedKeys { .. }
         | PeerResponse::Entries(_)
+        | PeerResponse::Named(_)
         | PeerResponse::Indexes(_)
         | PeerResponse::Usage(_)
         | PeerResponse::Regions(_)

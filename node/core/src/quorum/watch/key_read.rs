@@ -35,19 +35,19 @@ pub(super) struct KeyRead {
     /// The replicas whose object is not at hand, each with its digest and its size.
     missing: BTreeMap<NodeId, (Digest, u32)>,
     /// The replica that is about to send its object.
-    source: Option<NodeId>,
+    pub(super) source: Option<NodeId>,
     /// The size of the largest object so far.
     pub(super) object_bytes: usize,
 }
 
 impl KeyRead {
-    /// Asks `owners` for their objects. `tally` says how many must respond.
-    pub(super) fn start(
-        cx: &mut OpContext<'_>,
+    /// Creates a read whose replicas the caller asks. `tally` says how many must respond, and
+    /// `source` is the one that sends its object in any case.
+    pub(super) fn new(
         place: Place,
         reporters: Reporters,
         mut tally: Tally,
-        owners: &[NodeId],
+        source: Option<NodeId>,
     ) -> Self {
         // All replicas that reported the key must respond, because the others may not have the
         // change yet.
@@ -57,13 +57,13 @@ impl KeyRead {
                 saturating_u8(reporters.len()),
             )]));
         }
-        let source = owners.contains(&cx.cluster.me).then_some(cx.cluster.me);
         let (objects, missing) = Default::default();
-        let read = Self { place, reporters, tally, objects, missing, source, object_bytes: 0 };
-        for node in owners {
-            read.ask(cx, *node, SMALL_BYTES);
-        }
-        read
+        Self { place, reporters, tally, objects, missing, source, object_bytes: 0 }
+    }
+
+    /// Asks a replica for this key alone.
+    pub(super) fn ask_first(&self, cx: &mut OpContext<'_>, node: NodeId) {
+        self.ask(cx, node, SMALL_BYTES);
     }
 
     /// Takes the response of a replica. `known` is an earlier object of the key, which need not be
@@ -164,4 +164,4 @@ impl KeyRead {
 
 /// Largest object that all replicas send. Guess. With a smaller limit, more changes would take a
 /// second round trip; with a larger one, more bytes would cross the network once for each replica.
-const SMALL_BYTES: u32 = 4 << 10;
+pub(super) const SMALL_BYTES: u32 = 4 << 10;

@@ -155,6 +155,9 @@ impl ChangePoll {
         if id < self.first_request {
             return Step::Pending;
         }
+        if let PeerResponse::Named(named) = response {
+            return self.shown_named(cx, (from, id), named);
+        }
         let PeerResponse::Watch(response) = response else {
             return self.refused(cx, from, response);
         };

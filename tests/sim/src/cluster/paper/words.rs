@@ -209,6 +209,7 @@ impl Tale {
             | PeerResponse::Lapsed { .. }
             | PeerResponse::ChangedKeys { .. }
             | PeerResponse::Entries(_)
+            | PeerResponse::Named(_)
             | PeerResponse::Indexes(_)
             | PeerResponse::Usage(_)
             | PeerResponse::Relayed(_)

@@ -362,7 +362,10 @@ impl World {
         let is_read = matches!(
             call.request,
             PeerRequest::Replica(
-                ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_) | ReplicaRequest::Batch { .. }
+                ReplicaRequest::Get { .. }
+                    | ReplicaRequest::Named(_)
+                    | ReplicaRequest::Scan(_)
+                    | ReplicaRequest::Batch { .. }
             )
         );
         let is_blind = match self.mutant {

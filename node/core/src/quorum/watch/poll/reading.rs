@@ -1,12 +1,17 @@
-//! The second half of a poll: reads the reported keys, a few at a time, and responds.
+//! The second half of a poll: reads the reported keys, and responds.
+//!
+//! Shape: a few keys are each asked for by themselves. Many share one request to each replica, of
+//! which only one sends the objects.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, Row};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::id::{NodeId, Partition, RequestId};
 use shoal_protocol::object::Object;
+use shoal_protocol::peer::{NamedKeys, NamedObject, NamedObjects, ReplicaRequest};
 use shoal_protocol::time::{Day, Instant};
 use shoal_protocol::watch::{Changes, ShownRow};
 use shoal_storage::invariants::Violation;
@@ -15,7 +20,7 @@ use super::{ChangePoll, PollKind, PollStage};
 use crate::quorum::tally::{QuorumVerdict, Tally};
 use crate::quorum::watch::TRANSIT;
 use crate::quorum::watch::cursor::WatchCursor;
-use crate::quorum::watch::key_read::KeyRead;
+use crate::quorum::watch::key_read::{KeyRead, SMALL_BYTES};
 use crate::quorum::watch::shared::READ_WITHIN;
 use crate::quorum::{CONFIRMED_ROWS_MAX, OpContext, Step};
 
@@ -27,6 +32,8 @@ pub(super) struct ChangeReading {
     /// Approximate memory of all reports.
     reported_bytes: usize,
     open: BTreeMap<Place, KeyRead>,
+    /// The keys of each open request for several.
+    named: BTreeMap<RequestId, Arc<[Place]>>,
     /// The first key that was read. The response has it whatever its size, so that a mark advances.
     first: Option<Place>,
     /// The time and the horizon of the first read.
@@ -67,6 +74,33 @@ impl ChangeReading {
         stuck.map_or(Ok(()), |read| Err(unavailable(cx, partition, &read.tally)))
     }
 
+    /// Asks all replicas for the keys whose reads have just been opened.
+    fn ask(&mut self, cx: &mut OpContext<'_>, owners: &[NodeId], places: Vec<Place>) {
+        if places.len() < NAMED_COUNT_MIN {
+            for read in places.iter().filter_map(|place| self.open.get(place)) {
+                for node in owners {
+                    read.ask_first(cx, *node);
+                }
+            }
+            return;
+        }
+
+        let source = owners.iter().find(|node| **node == cx.cluster.me).or(owners.first()).copied();
+        for place in &places {
+            if let Some(read) = self.open.get_mut(place) {
+                read.source = source;
+            }
+        }
+        let places = Arc::<[Place]>::from(places);
+        for &node in owners {
+            let bytes_max =
+                if Some(node) == source { SMALL_BYTES * places.len() as u32 } else { 0 };
+            let request = NamedKeys::of(places[0].keyspace, places.iter(), bytes_max);
+            self.named.insert(cx.next_request_id(), Arc::clone(&places));
+            cx.send_request(node, ReplicaRequest::Named(Box::new(request)));
+        }
+    }
+
     pub(super) fn held_bytes(&self) -> usize {
         self.reported_bytes + self.rows_bytes + self.unmerged_bytes()
     }
@@ -98,7 +132,11 @@ impl ChangePoll {
         let ChangeReading { oldest_first, open, first, began, rows, rows_bytes, .. } =
             &mut self.reading;
         began.get_or_insert((cx.cluster.now.instant, cx.cluster.calendar.horizon));
-        while open.len() < OPEN_MAX && *rows_bytes < cx.response_bytes_max && rows.len() < rows_max
+        // Waiting until half of the reads have ended lets the next ones share their requests.
+        let open_max = if open.len() <= OPEN_MAX / 2 { OPEN_MAX } else { 0 };
+        let source = owners.contains(&cx.cluster.me).then_some(cx.cluster.me);
+        let mut places = Vec::new();
+        while open.len() < open_max && *rows_bytes < cx.response_bytes_max && rows.len() < rows_max
         {
             let Some((_, place)) = oldest_first.pop_first() else { break };
             let Some(mut reporters) = self.changed.remove(&place) else { continue };
@@ -111,10 +149,12 @@ impl ChangePoll {
             }
             let tally = self.watched.quorum(cx.cluster, false);
             first.get_or_insert_with(|| place.clone());
-            open.insert(place.clone(), KeyRead::start(cx, place, reporters, tally, &owners));
+            places.push(place.clone());
+            open.insert(place.clone(), KeyRead::new(place, reporters, tally, source));
         }
+        self.reading.ask(cx, &owners, places);
 
-        if open.is_empty() {
+        if self.reading.open.is_empty() {
             return self.finish(cx);
         }
         cx.wake_at(cx.cluster.now.instant + 2 * TRANSIT);
@@ -140,12 +180,51 @@ impl ChangePoll {
         self.read(cx)
     }
 
-    /// Takes what a replica shows for a key. When enough replicas have shown theirs, the key's row
-    /// is complete.
+    /// Takes what a replica shows for several keys. It is asked again for those that it has left out.
+    pub(super) fn shown_named(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        (from, id): (NodeId, RequestId),
+        named: NamedObjects,
+    ) -> Step {
+        let Some(places) = self.reading.named.remove(&id) else { return Step::Pending };
+        let mut objects = named.objects.into_iter();
+        for place in places.iter() {
+            let Some(NamedObject { digest, bytes, object }) = objects.next() else {
+                if let Some(read) = self.reading.open.get(place) {
+                    read.ask_first(cx, from);
+                }
+                continue;
+            };
+            let Place { collection, key, .. } = place.clone();
+            let row = ShownRow { collection, key, object, digest, bytes, at: named.at };
+            if let Err(error) = self.take_shown(cx, from, row) {
+                return Step::Respond(Err(error));
+            }
+        }
+        self.read(cx)
+    }
+
+    /// Takes what a replica shows for a key.
     pub(super) fn shown(&mut self, cx: &mut OpContext<'_>, from: NodeId, row: ShownRow) -> Step {
+        match self.take_shown(cx, from, row) {
+            Ok(true) => self.read(cx),
+            Ok(false) => Step::Pending,
+            Err(error) => Step::Respond(Err(error)),
+        }
+    }
+
+    /// Returns whether the read of the key has ended. It has its row when enough replicas have shown
+    /// theirs.
+    fn take_shown(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        row: ShownRow,
+    ) -> Result<bool, RequestError> {
         let place = self.watched.place_of(&row.collection, &row.key);
         let reading = &mut self.reading;
-        let Some(mut read) = reading.open.remove(&place) else { return Step::Pending };
+        let Some(mut read) = reading.open.remove(&place) else { return Ok(false) };
         let known = row
             .object
             .is_none()
@@ -164,16 +243,16 @@ impl ChangePoll {
         } else if read.tally.verdict() != QuorumVerdict::Reached {
             read.fetch(cx);
             reading.open.insert(place, read);
-            return Step::Pending;
+            return Ok(false);
         } else if let Ok(row) = read.into_row(cx.cluster.context_keys, self.watched.conflict) {
             reading.rows_bytes += row.key.len() + row.object.len();
             reading.rows.push(row);
         } else {
             // A replica has shown bytes that are no object.
             let tally = self.watched.quorum(cx.cluster, false);
-            return Step::Respond(Err(unavailable(cx, self.watched.partition, &tally)));
+            return Err(unavailable(cx, self.watched.partition, &tally));
         }
-        self.read(cx)
+        Ok(true)
     }
 
     /// Responds with the rows read so far. The new marks stay before all changes that were not
@@ -216,4 +295,7 @@ fn unavailable(cx: &OpContext<'_>, partition: Partition, tally: &Tally) -> Reque
 /// Memory of a reported change without its names, if three replicas report it.
 const CHANGE_BYTES: usize = 200;
 /// Keys read at the same time.
-const OPEN_MAX: usize = 8;
+const OPEN_MAX: usize = 64;
+/// Fewest keys that share a request. Such a request passes through a reader thread at each replica,
+/// which that for a cached row does not.
+const NAMED_COUNT_MIN: usize = 8;
