@@ -86,8 +86,7 @@ struct LimitedSubjects(Vec<u64>);
 
 #[derive(Debug)]
 enum LimiterState {
-    /// Counts the timeouts, less the responses.
-    Observing { since: Instant, timeouts_count: usize },
+    Observing(Observation),
     Limiting {
         /// The limit, in eighths of a request.
         eighths: usize,
@@ -95,6 +94,15 @@ enum LimiterState {
         timeout: Duration,
         is_full: bool,
     },
+}
+
+/// The timeouts before a limit is set.
+#[derive(Debug)]
+struct Observation {
+    since: Instant,
+    latest_timeout_at: Instant,
+    /// The timeouts, less the responses.
+    excess_count: usize,
 }
 
 impl Shedding {
@@ -191,7 +199,7 @@ impl Shedding {
             && (matches!(end, PermitEnd::ClientGone) || permit.deadline <= now + waited / 8);
         if is_timeout && !self.0.contains_key(&key) {
             self.0.retain(|_, limiter| limiter.is_needed(now));
-            let state = LimiterState::Observing { since: now, timeouts_count: 0 };
+            let state = LimiterState::Observing(Observation::new(now));
             let (open, subjects) = Default::default();
             self.0.insert(key, Limiter { state, until: now + STATE_LASTS, open, subjects });
         }
@@ -236,7 +244,7 @@ impl Limiter {
 
     fn on_timeout(&mut self, now: Instant, permit: Permit) {
         if self.until <= now {
-            self.state = LimiterState::Observing { since: now, timeouts_count: 0 };
+            self.state = LimiterState::Observing(Observation::new(now));
             self.subjects.0.clear();
         }
         self.subjects.insert(permit.tenant);
@@ -244,10 +252,10 @@ impl Limiter {
         let waited = now.since(permit.arrived);
         let eighths_min = 8 * permit.class.count_min();
         match &mut self.state {
-            LimiterState::Observing { since, timeouts_count } => {
+            LimiterState::Observing(observation) => {
                 self.until = now + STATE_LASTS;
-                *timeouts_count = (*timeouts_count + 1).min(TIMEOUTS_COUNT_MAX);
-                if *timeouts_count == TIMEOUTS_COUNT_MAX && now.since(*since) >= OBSERVATION_MIN {
+                observation.count_timeout(now);
+                if observation.shows_overload(now) {
                     self.state = LimiterState::Limiting {
                         eighths: eighths_min,
                         timeout: waited,
@@ -266,9 +274,13 @@ impl Limiter {
     fn on_response(&mut self, now: Instant, permit: Permit) {
         self.subjects.on_response(permit.tenant);
         match &mut self.state {
-            // The responses have made up for all timeouts, so the state expires.
-            LimiterState::Observing { timeouts_count: 0 | 1, .. } => self.until = now,
-            LimiterState::Observing { timeouts_count, .. } => *timeouts_count -= 1,
+            LimiterState::Observing(observation) => {
+                observation.count_response(now);
+                // The responses have made up for all timeouts, so the state expires.
+                if observation.excess_count == 0 {
+                    self.until = now;
+                }
+            }
             // Slow responses must raise it, too, or requests that are slow without any queue would
             // be refused for ever.
             LimiterState::Limiting { eighths, timeout, .. } if permit.is_counted => {
@@ -276,6 +288,37 @@ impl Limiter {
             }
             LimiterState::Limiting { .. } => {}
         }
+    }
+}
+
+impl Observation {
+    const fn new(now: Instant) -> Self {
+        Self { since: now, latest_timeout_at: now, excess_count: 0 }
+    }
+
+    fn count_timeout(&mut self, now: Instant) {
+        self.forget_burst(now);
+        self.latest_timeout_at = now;
+        self.excess_count += 1;
+    }
+
+    fn count_response(&mut self, now: Instant) {
+        self.forget_burst(now);
+        self.excess_count = self.excess_count.saturating_sub(1);
+    }
+
+    /// Once the timeouts have paused, lets a few responses make up for all of them: a client that
+    /// exits gives up thousands of requests at once. Until then each one counts. Responses come in
+    /// groups, such as those of one sync, and one group must not hide the far more timeouts around
+    /// it.
+    fn forget_burst(&mut self, now: Instant) {
+        if now.since(self.latest_timeout_at) >= TIMEOUTS_PAUSE_MIN {
+            self.excess_count = self.excess_count.min(EXCESS_COUNT_MIN);
+        }
+    }
+
+    fn shows_overload(&self, now: Instant) -> bool {
+        self.excess_count >= EXCESS_COUNT_MIN && now.since(self.since) >= OBSERVATION_MIN
     }
 }
 
@@ -380,7 +423,11 @@ impl RequestClass {
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// The excess of timeouts over responses at which a limit is set. Guess. With fewer, chance could
 /// set a limit; with more, an overload would last longer before one is set.
-const TIMEOUTS_COUNT_MAX: usize = 8;
+const EXCESS_COUNT_MIN: usize = 8;
+/// Timeouts that are further apart belong to different bursts. Guess. With a shorter time, responses
+/// could hide an overload between two of its timeouts; with a longer one, the requests of a client
+/// that has exited would count against the others for longer.
+const TIMEOUTS_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The least time from the first timeout to a limit. A client that exits gives up all its requests
 /// within less.
 const OBSERVATION_MIN: Duration = Duration::from_millis(500);

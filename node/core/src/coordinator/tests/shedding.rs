@@ -77,6 +77,33 @@ fn slow_responses_and_clients_that_exit_cause_no_refusals() {
 }
 
 #[test]
+fn groups_of_responses_do_not_hide_the_timeouts_that_outnumber_them() {
+    let mut scene = Scene { deadline: Duration::from_secs(10), ..Scene::new() };
+    for _ in 0..5 {
+        assert_eq!(scene.offer(40, get(Some(1))), 40);
+        scene.hang_up_after(100);
+        assert_eq!(scene.offer(10, get(Some(1))), 10);
+        scene.serve_reads_after(10);
+    }
+    scene.offer(40, get(Some(1)));
+    scene.hang_up_after(100);
+    assert_eq!(scene.offer(100, get(Some(1))), 16);
+}
+
+#[test]
+fn a_timeout_long_after_a_client_has_exited_sets_no_limit() {
+    let mut scene = Scene { deadline: Duration::from_secs(10), ..Scene::new() };
+    scene.offer(100, get(Some(1)));
+    scene.hang_up_after(1_000);
+    scene.offer(10, get(Some(1)));
+    scene.serve_reads_after(200);
+
+    scene.offer(1, get(Some(1)));
+    scene.hang_up_after(1_000);
+    assert_eq!(scene.offer(100, get(Some(1))), 100);
+}
+
+#[test]
 fn missed_deadlines_set_a_limit_until_a_lost_node_explains_them() {
     let mut scene = Scene::new();
     for admitted_count in [20, 20, 16] {
