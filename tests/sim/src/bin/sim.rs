@@ -27,7 +27,7 @@ struct Arguments {
     seed: Option<u64>,
     /// Measure what honest tenants get beside each hostile workload, and the recovery from spikes,
     /// instead of a history. For hostile workloads that are named, print details, too. With a small
-    /// seed, run them only alone, with other start times.
+    /// seed, run them only alone. They and the spikes then have other start times and delays.
     #[arg(long, num_args = 0.., value_name = "NAME", value_parser = workload)]
     overload: Option<Vec<&'static str>>,
     /// Number of histories, with this seed and those after it. If there are several, only those
@@ -115,15 +115,13 @@ fn main() -> ExitCode {
 /// Runs the named workloads, or all. Returns how many of them broke a rule.
 fn measure(named: &[&str], seed: Option<u64>, out: &mut impl Write) -> io::Result<u64> {
     let is_chosen = |name: &'static str| named.is_empty() || named.contains(&name);
-    let mut workloads = WORKLOADS.iter().filter(|workload| is_chosen(workload.name));
-    if let Some(seed) = seed {
-        workloads.try_for_each(|workload| {
-            writeln!(out, "{}: {:.2?}", workload.name, workload.alone(seed))
-        })?;
-        return Ok(0);
-    }
+    let workloads = WORKLOADS.iter().filter(|workload| is_chosen(workload.name));
     let mut broken_count = 0;
     for (index, workload) in workloads.enumerate() {
+        if let Some(seed) = seed {
+            writeln!(out, "{}: {:.2?}", workload.name, workload.alone(seed))?;
+            continue;
+        }
         if index == 0 {
             writeln!(out, "{}", Figures::HEAD)?;
         }
@@ -142,7 +140,7 @@ fn measure(named: &[&str], seed: Option<u64>, out: &mut impl Write) -> io::Resul
         if index == 0 {
             writeln!(out, "{}", SpikeFigures::HEAD)?;
         }
-        let figures = spike.measure();
+        let figures = spike.measure(seed.unwrap_or_default());
         writeln!(out, "{figures}")?;
         broken_count += u64::from(!figures.findings.is_empty());
     }

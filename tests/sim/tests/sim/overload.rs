@@ -67,7 +67,7 @@ fn credentials_share_processors_links_and_disks_by_their_weights() {
 #[test]
 fn an_overload_ends_after_its_spike_although_clients_time_out_and_retry() {
     for spike in SPIKES.iter().take(tier::count("spikes", [1, 3, SPIKES.len()])) {
-        let figures = spike.measure();
+        let figures = spike.measure(0);
         assert!(figures.timeouts_count + figures.errors_count > 0, "no overload: {figures:#?}");
         assert!(figures.findings.is_empty(), "{figures:#?}");
     }

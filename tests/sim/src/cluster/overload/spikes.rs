@@ -59,13 +59,13 @@ struct RetryingClients {
 }
 
 impl Spike {
-    /// Measures the capacity, and runs the spike.
+    /// Measures the capacity, and runs the spike. Each small `seed` gives other delays.
     ///
     /// # Panics
     /// If the cluster does not form, or refuses the data that the requests need.
     #[must_use]
-    pub fn measure(&self) -> SpikeFigures {
-        let mut clients = RetryingClients::new(*self);
+    pub fn measure(&self, seed: u64) -> SpikeFigures {
+        let mut clients = RetryingClients::new(*self, seed);
         // The first second fills the caches.
         clients.saturate();
         let capacity_per_s = clients.saturate();
@@ -99,8 +99,9 @@ impl Spike {
 }
 
 impl RetryingClients {
-    fn new(spike: Spike) -> Self {
+    fn new(spike: Spike, seed: u64) -> Self {
         let mut driver = Driver::prepared_for([spike.kind].into());
+        driver.skip_dice(seed);
         let world = &mut driver.sim.world;
         let principal = world.principals[&0].clone();
         let first = world.principals.len();
