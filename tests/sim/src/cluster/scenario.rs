@@ -76,6 +76,8 @@ pub struct Scenario {
     /// Whether the nodes get thousands of requests. Then they have large WAL segments, and the
     /// usual period of anti-entropy.
     pub is_loaded: bool,
+    /// The size of redb's page cache at each node.
+    pub page_cache_bytes: usize,
 }
 
 /// How links behave when they are not cut.
@@ -229,6 +231,8 @@ impl Scenario {
             repair: RepairConfig::default(),
             tombstone_gc: GcConfig::default(),
             is_loaded: false,
+            // Small databases fit into it.
+            page_cache_bytes: 256 << 10,
             file_bytes_max: if seed % 5 == 2 { 4 << 10 } else { u64::MAX },
             faults,
         }

@@ -19,8 +19,8 @@ const FIRST: [&str; 8] = [
 ];
 /// The most idle time of the workloads that keep no single device 95 % busy; see
 /// docs/design/testing.md#fairness.
-const UNSATURATED: [(&str, f64); 4] =
-    [("merges", 0.2), ("queries", 0.15), ("amplified-deletes", 0.15), ("conditional", 0.2)];
+const UNSATURATED: [(&str, f64); 3] =
+    [("merges", 0.2), ("amplified-deletes", 0.15), ("conditional", 0.2)];
 
 #[test]
 fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lone_one_gets_the_node()

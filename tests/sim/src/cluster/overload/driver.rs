@@ -71,6 +71,11 @@ impl Driver {
             scenario.is_loaded = true;
             scenario.storage.budget_bytes = 8 << 20;
             scenario.scrub_period_s = scenario.repair.scrub_period_s;
+            // Queries are to use up the CPU. If their rows do not quite fit into the cache, the
+            // figures depend on which pages it happens to keep.
+            if kinds.contains(&RequestKind::Query) {
+                scenario.page_cache_bytes = 1 << 20;
+            }
         });
         while !(0..NODES_COUNT)
             .all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, NODES_COUNT)))

@@ -206,7 +206,7 @@ impl World {
             node: host.config.node,
             cluster: Some(host.config.cluster),
             incarnation: Actor::incarnation(self.dice.number()),
-            cache_bytes: CACHE_BYTES,
+            cache_bytes: self.profile.page_cache_bytes,
             wal: WalOptions {
                 segment_bytes: if self.profile.is_loaded {
                     16 * SEGMENT_BYTES
@@ -477,8 +477,6 @@ impl World {
 
 /// Size of the WAL's segments, in bytes. Small enough for every history to recycle some.
 const SEGMENT_BYTES: u64 = 64 << 10;
-/// Size of redb's page cache, in bytes. Small databases fit into it.
-const CACHE_BYTES: usize = 256 << 10;
 /// How long a host waits before it reopens a failed store, in µs.
 const REOPEN_US: (u64, u64) = (20_000, 300_000);
 /// Longest time for one step of a disk. Work that began during a fault must not last long after it.
