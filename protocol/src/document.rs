@@ -11,6 +11,7 @@ pub mod index;
 mod parts;
 mod plain;
 pub mod query;
+mod verbatim;
 mod writing;
 
 use std::collections::BTreeMap;
@@ -47,10 +48,14 @@ impl Document {
     /// Returns `conflicts` as a JSON object of arrays; `None` if there are none.
     #[must_use]
     pub fn conflicts_json(&self) -> Option<String> {
-        let members =
-            self.conflicts.iter().map(|(path, values)| (path, json::array(values.iter().cloned())));
-        (!self.conflicts.is_empty()).then(|| json::object(members))
+        conflicts_json(&self.conflicts)
     }
+}
+
+fn conflicts_json(conflicts: &BTreeMap<String, Vec<String>>) -> Option<String> {
+    let members =
+        conflicts.iter().map(|(path, values)| (path, json::array(values.iter().cloned())));
+    (!conflicts.is_empty()).then(|| json::object(members))
 }
 
 /// A walk through a view.

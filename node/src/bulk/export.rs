@@ -254,7 +254,7 @@ impl ExportState {
     ) -> Result<(), Failure> {
         let view = row.view.unwrap_or(View::Absent);
         self.conflicts += u64::from(matches!(view, View::Conflict(_)));
-        for line in record::saved_lines(&row.collection, &row.key, &view, row.lifetime)? {
+        for line in record::saved_lines(&row.collection, &row.key, &view, row.lifetime) {
             self.write(&record::marked(&line, conflict), target)?;
         }
         Ok(())

@@ -81,7 +81,7 @@ async fn keys(scan: Scan, out: &mut Output) -> Result<(), Failure> {
     while let Some(row) = rows.next().await {
         let row = row?;
         if out.is_json() {
-            record::lines(&row.collection, &row.key, &View::Absent)?
+            record::lines(&row.collection, &row.key, &View::Absent)
                 .iter()
                 .try_for_each(|line| out.json(line))?;
         } else {

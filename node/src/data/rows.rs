@@ -9,9 +9,10 @@ use shoal_client::{
     SelectedRow, View,
 };
 use shoal_protocol::address::{decode_part, encode_part};
-use shoal_server::json::document::{DocumentRow, FieldsRow};
+use shoal_protocol::object::Skim;
 use shoal_server::json::record;
 use shoal_server::json::reports::{Versioning, is_weak};
+use shoal_server::json::row::{FieldsRow, JsonRow};
 
 use super::filter::FilterArgs;
 use super::index::{PathList, note_spaces};
@@ -167,14 +168,18 @@ pub(crate) async fn find(
 
     let print = |row: &Row, view: &View, printer: &mut RowPrinter<'_>| {
         if printer.out.is_json() {
-            let document = DocumentRow::new(&row.collection, &row.key, view, None).expiring(
-                keyspace.info().spec.conflict(),
-                view,
-                row.lifetime,
-            );
-            return printer
-                .out
-                .document(&document.versioned(Versioning::new(row.version, row.lease)));
+            let document = JsonRow {
+                collection: &row.collection,
+                key: &row.key,
+                content: Skim::of_view(view.clone(), row.lifetime),
+                conflict: keyspace.info().spec.conflict(),
+                context: None,
+                versioning: Versioning::new(row.version, row.lease),
+                weak: false,
+            };
+            let mut text = String::new();
+            document.write_document(&mut text);
+            return printer.out.json(&text);
         }
         let name = args.scan.name(&row.collection, &row.key);
         let value = plain_document(&name, view);
@@ -393,7 +398,7 @@ pub(super) fn lacks_root() -> Failure {
 }
 
 fn print_records(row: &Row, view: &View, out: &mut Output) -> Result<(), Failure> {
-    record::lines(&row.collection, &row.key, view)?.iter().try_for_each(|line| out.json(line))
+    record::lines(&row.collection, &row.key, view).iter().try_for_each(|line| out.json(line))
 }
 
 /// Reports whether rows may be missing. This is only a note, not an error, if the command asked for

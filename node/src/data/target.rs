@@ -1,12 +1,12 @@
 //! The target of a command: a key, or a place inside the map at a key; and the output of its
 //! content.
 
-use serde::Serialize;
+use serde_json::json;
 use shoal_client::{Client, Key, Snapshot, nested};
 use shoal_protocol::address::Address;
 use shoal_protocol::client::Written;
 use shoal_protocol::object::{ContentType, Operation, TypeTag, Value, View};
-use shoal_server::json::record::{self, Name, Typed};
+use shoal_server::json::record;
 use shoal_server::json::reports::Versioning;
 
 use crate::connection::{Connect, address};
@@ -126,6 +126,20 @@ impl Target {
         Ok(client.key(&self.address).await?)
     }
 
+    /// Returns the record for the content of one type, with the address and the path of this place.
+    fn record(&self, content: &View, snapshot: &Snapshot) -> String {
+        let mut text = format!(r#"{{"address":{},"#, json!(self.address.to_string()));
+        record::write_names(&self.address.collection, &self.address.key, &mut text);
+        if !self.path.is_empty() {
+            text.extend([r#","field":"#, &json!(self.path).to_string()]);
+        }
+        text.push(',');
+        record::write_typed(content, &mut text);
+        text.extend([r#","context":""#, &snapshot.context().to_string(), "\""]);
+        Versioning::new(snapshot.version(), snapshot.lease()).write_members(&mut text);
+        text + "}"
+    }
+
     /// Prints the content of this place: plain, or as JSON with all details.
     pub(crate) fn print(&self, snapshot: &Snapshot, out: &mut Output) -> Result<(), Failure> {
         let views = self.views(snapshot)?;
@@ -133,24 +147,10 @@ impl Target {
             return Err(Failure::not_found(&self.address));
         }
         if out.is_json() {
-            return views.iter().flat_map(record::typed).try_for_each(|content| {
-                let field = &self.path;
-                let address = self.address.to_string();
-                let context = snapshot.context().to_string();
-                let versioning = Versioning::new(snapshot.version(), snapshot.lease());
-                let Address { collection, key, .. } = &self.address;
-                let collection = (!collection.is_empty()).then(|| Name::of(collection));
-                let key = Name::of(key);
-                out.document(&ReadDocument {
-                    address,
-                    collection,
-                    key,
-                    field,
-                    content,
-                    context,
-                    versioning,
-                })
-            });
+            for content in record::by_type(&views) {
+                out.json(&self.record(content, snapshot))?;
+            }
+            return Ok(());
         }
         if views.len() > 1 {
             note(format_args!(
@@ -248,19 +248,4 @@ fn print_value(value: &Value, out: &mut Output) -> Result<(), Failure> {
     }
     out.bytes(&value.bytes)?;
     if is_line { out.bytes(b"\n") } else { Ok(()) }
-}
-
-#[derive(Serialize)]
-struct ReadDocument<'a> {
-    address: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    collection: Option<Name>,
-    key: Name,
-    #[serde(skip_serializing_if = "<[String]>::is_empty")]
-    field: &'a [String],
-    #[serde(flatten)]
-    content: Typed<'a>,
-    context: String,
-    #[serde(flatten)]
-    versioning: Versioning,
 }

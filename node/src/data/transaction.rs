@@ -8,7 +8,7 @@ use shoal_server::{JsonAction, JsonTransaction};
 
 use super::conditional::versioned;
 use crate::connection::{Connect, address};
-use crate::terminal::failure::{Failure, SYSTEM};
+use crate::terminal::failure::Failure;
 use crate::terminal::output::Output;
 use crate::terminal::value::{InputLimit, source};
 
@@ -97,9 +97,7 @@ async fn commit(
         if is_repeatable { Failure::from(error).hint(SAFE_TO_REPEAT) } else { error.into() }
     })?;
     if out.is_json() {
-        return out.document(
-            &transaction.response(&results).map_err(|error| Failure::new(SYSTEM, error))?,
-        );
+        return out.json(&transaction.response(&results));
     }
 
     // Values can be too long for the columns of a table.

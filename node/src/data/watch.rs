@@ -304,8 +304,8 @@ impl Args {
             (ChangeForm::Plain(conflict), _) => {
                 vec![PlainRow::of(row, conflict)?.seen_at(now()).line()?]
             }
-            (ChangeForm::Record, Some(view)) => record::lines(&row.collection, &row.key, view)?,
-            (ChangeForm::Record, None) => vec![record::deleted(&row.collection, &row.key)?],
+            (ChangeForm::Record, Some(view)) => record::lines(&row.collection, &row.key, view),
+            (ChangeForm::Record, None) => vec![record::deleted(&row.collection, &row.key)],
             (ChangeForm::Text, Some(view)) => {
                 vec![format!("{name}\t{}", plain_view(view).replace('\n', "\t"))]
             }

@@ -111,6 +111,21 @@ pub(crate) fn quoted(text: &str) -> String {
     serde_json::to_string(text).expect("any text can be written as JSON")
 }
 
+/// Appends a text as a JSON string.
+pub fn write_quoted(text: &str, out: &mut String) {
+    // Without an early exit, the loop compiles to vector instructions.
+    let needs_escapes = text
+        .bytes()
+        .fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\'));
+    if needs_escapes {
+        out.push_str(&quoted(text));
+    } else {
+        out.push('"');
+        out.push_str(text);
+        out.push('"');
+    }
+}
+
 /// Returns the array of these JSON texts.
 pub(crate) fn array(elements: impl IntoIterator<Item = String>) -> String {
     format!("[{}]", elements.into_iter().collect::<Vec<_>>().join(","))

@@ -4,11 +4,11 @@
 //! JSON by itself.
 
 use bytes::Bytes;
-use serde::de::IgnoredAny;
 
-use super::{Document, Rendering, value_json};
+use super::verbatim::verbatim_json;
+use super::{Document, Rendering, conflicts_json, value_json};
 use crate::json;
-use crate::object::{ContentType, JSON_DEPTH_MAX, Skim, Skimmed};
+use crate::object::{Skim, Skimmed};
 
 impl Document {
     /// Converts an encoded object without building its view; `None` if it is absent.
@@ -20,25 +20,40 @@ impl Document {
         rendering.write(content, skim.input, &mut json);
         Some(Self { json, conflicts: rendering.conflicts })
     }
+
+    /// Appends the `json` of an encoded object to `out`, and returns its `conflicts_json`. An absent
+    /// object has neither.
+    #[must_use]
+    pub fn write(skim: &Skim<'_>, out: &mut String) -> Option<String> {
+        let mut rendering = Rendering::default();
+        rendering.write(skim.content.as_ref()?, skim.input, out);
+        conflicts_json(&rendering.conflicts)
+    }
 }
 
 impl<'a> Rendering<'a> {
     fn write(&mut self, content: &'a Skimmed<'_>, input: &Bytes, out: &mut String) {
         match content {
-            Skimmed::Value(value) => match str::from_utf8(value.bytes) {
-                Ok(text) if value.content_type == ContentType::Json && is_verbatim(text) => {
-                    out.push_str(text)
-                }
-                Ok(_) | Err(_) => out.push_str(&value_json(&value.to_value(input))),
+            Skimmed::Value(value) => match verbatim_json(&value.content_type, value.bytes) {
+                Some(text) => out.push_str(text),
+                None => out.push_str(&value_json(&value.to_value(input))),
             },
-            Skimmed::Decoded(views) => out.extend(self.shown(views)),
+            Skimmed::Decoded(views) => {
+                // The value of a consistent key, or an array with edits, can be large.
+                let value = content.only_value(input);
+                match value.as_ref().and_then(|value| value.verbatim_json()) {
+                    Some(text) => out.push_str(text),
+                    None => out.extend(self.shown(views)),
+                }
+            }
             Skimmed::Map(fields) => {
                 out.push('{');
                 for (index, &(name, ref field)) in fields.iter().enumerate() {
                     if index > 0 {
                         out.push(',');
                     }
-                    write_name(name, out);
+                    json::write_quoted(name, out);
+                    out.push(':');
                     self.path.push(name);
                     self.write(field, input, out);
                     self.path.pop();
@@ -47,33 +62,6 @@ impl<'a> Rendering<'a> {
             }
         }
     }
-}
-
-fn write_name(name: &str, out: &mut String) {
-    if needs_escapes(name) {
-        out.push_str(&json::quoted(name));
-    } else {
-        out.push('"');
-        out.push_str(name);
-        out.push('"');
-    }
-    out.push(':');
-}
-
-/// Returns true for the usual values that `value_json` leaves unchanged: simple strings, and short
-/// JSON without white space.
-fn is_verbatim(text: &str) -> bool {
-    if let Some(inner) = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-        return !needs_escapes(inner);
-    }
-    text.len() <= 2 * JSON_DEPTH_MAX
-        && text.bytes().all(|byte| byte > b' ')
-        && serde_json::from_str::<IgnoredAny>(text).is_ok()
-}
-
-fn needs_escapes(text: &str) -> bool {
-    // Without an early exit, the loop compiles to vector instructions.
-    text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\'))
 }
 
 /// Most bytes that are reserved in advance. A few selected fields can be much smaller than their

@@ -28,8 +28,7 @@ pub fn check(input: &[u8]) -> bool {
 
     for record in records {
         let collection = record.collection.unwrap_or_default();
-        let exported = saved_lines(&collection, &record.key, &record.view, record.lifetime)
-            .expect("a record can be printed");
+        let exported = saved_lines(&collection, &record.key, &record.view, record.lifetime);
         let imported = JsonRecord::parse(&exported[0]).map(|again| (again.key, again.view));
         assert_eq!(imported, Ok((record.key, record.view)), "an export changes the record");
     }

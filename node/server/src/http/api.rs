@@ -223,8 +223,11 @@ async fn read(caller: HttpCaller, request: Request) -> Result<Response, Problem>
         unsupported::check_unconditional(&headers, true)?;
     }
 
-    let show =
-        if accept::prefers_bytes(&headers) { ShownKey::bytes_response } else { ShownKey::response };
+    let show: fn(ShownKey<'_>) -> Response = if accept::prefers_bytes(&headers) {
+        |key| key.bytes_response()
+    } else {
+        |key| key.response()
+    };
     let FoundRecord { record, context, version } =
         target.read(&caller, &reading, SeenContext::read(&headers)?.into(), show).await?;
     if let Some(response) = conditional::unmet_read(&headers, version).filter(|_| is_consistent) {

@@ -15,6 +15,7 @@
 
 mod printing;
 pub mod skim;
+mod writing;
 
 use std::collections::BTreeMap;
 
@@ -23,15 +24,13 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
-use shoal_client::lifetime::Lifetime;
-use shoal_protocol::object::{
-    Conflict, ContentType, DEPTH_MAX, DocumentLifetime, Element, Value, View,
-};
+use shoal_protocol::object::{ContentType, DEPTH_MAX, DocumentLifetime, Element, Value, View};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::WallTime;
 
-use crate::json::reports::Versioning;
 pub use printing::{deleted, lines, marked, saved_lines};
+pub(super) use writing::write_content;
+pub use writing::{by_type, write_names, write_typed};
 
 /// One key with its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,186 +71,12 @@ impl JsonRecord {
     }
 }
 
-/// Returns the content of a view as records contain it: one item for each type.
-pub fn typed(view: &View) -> Vec<Typed<'_>> {
-    let one = |kind, value| vec![Typed { kind, values: None, value: Some(value) }];
-    match view {
-        View::Absent => Vec::new(),
-        View::Conflict(views) => views.iter().flat_map(typed).collect(),
-        View::Register { values } => {
-            let values = Some(values.iter().map(PrintedValue::of).collect());
-            vec![Typed { kind: RecordType::Register, values, value: None }]
-        }
-        View::Flag(on) => one(RecordType::Flag, PlainValue::Flag(*on)),
-        View::Counter(value) => one(RecordType::Counter, PlainValue::Counter(*value)),
-        View::Set(elements) => one(
-            RecordType::Set,
-            PlainValue::Set { json: elements.iter().map(PrintedElement::of).collect() },
-        ),
-        View::Map(fields) => one(
-            RecordType::Map,
-            PlainValue::Map(
-                fields.iter().map(|(name, views)| (name.as_str(), field(views))).collect(),
-            ),
-        ),
-    }
-}
-
-fn field(views: &[View]) -> Field<'_> {
-    let mut all: Vec<_> = views.iter().flat_map(typed).collect();
-    if all.len() == 1 { Field::One(all.remove(0)) } else { Field::Several(all) }
-}
-
-/// Content of one type, to be printed.
-#[derive(Serialize)]
-pub struct Typed<'a> {
-    #[serde(rename = "type")]
-    kind: RecordType,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    values: Option<Vec<PrintedValue<'a>>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<PlainValue<'a>>,
-}
-
-/// A row as a document of its own, with the context that the next write needs.
-#[derive(Serialize)]
-pub struct RecordDocument<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    collection: Option<Name>,
-    key: Name,
-    #[serde(flatten)]
-    content: Option<Typed<'a>>,
-    /// If concurrent writes left several types, the content of each. `content` is empty then.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    conflict: Vec<Typed<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lifetime: Option<Lifetime>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    context: Option<String>,
-    #[serde(flatten)]
-    versioning: Versioning,
-    /// Whether fewer replicas were asked than the keyspace requires.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    weak: bool,
-}
-
-impl<'a> RecordDocument<'a> {
-    /// Creates the document for a row. `collection` is empty if the keyspace has no collections.
-    pub fn new(collection: &Bytes, key: &Bytes, view: &'a View, context: Option<String>) -> Self {
-        let mut contents = typed(view);
-        let content = if contents.len() == 1 { contents.pop() } else { None };
-        let collection = (!collection.is_empty()).then(|| Name::of(collection));
-        Self {
-            collection,
-            key: Name::of(key),
-            content,
-            conflict: contents,
-            lifetime: None,
-            context,
-            versioning: Versioning::default(),
-            weak: false,
-        }
-    }
-
-    /// Adds the lifetime, if anything in the row expires. The values of a register show all of
-    /// theirs.
-    pub fn expiring(
-        self,
-        conflict: Conflict,
-        view: &View,
-        document: Option<DocumentLifetime>,
-    ) -> Self {
-        Self {
-            lifetime: Lifetime::under(conflict, view, document)
-                .filter(|_| !matches!(view, View::Register { .. })),
-            ..self
-        }
-    }
-
-    /// Adds the version of a key in a consistent keyspace.
-    pub fn versioned(self, versioning: Versioning) -> Self {
-        Self { versioning, ..self }
-    }
-
-    /// Sets whether fewer replicas were asked than the keyspace requires.
-    pub const fn weak(mut self, weak: bool) -> Self {
-        self.weak = weak;
-        self
-    }
-}
-
 /// A collection with its size.
 #[derive(Serialize)]
 pub struct CollectionDocument {
     pub collection: Name,
     pub keys: u64,
     pub bytes: u64,
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-enum PlainValue<'a> {
-    Flag(bool),
-    Counter(i64),
-    Set { json: Vec<PrintedElement<'a>> },
-    Map(BTreeMap<&'a str, Field<'a>>),
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-enum Field<'a> {
-    One(Typed<'a>),
-    Several(Vec<Typed<'a>>),
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-enum PrintedElement<'a> {
-    Text(&'a str),
-    Int(i64),
-    Bytes { base64: String },
-}
-
-impl<'a> PrintedElement<'a> {
-    fn of(element: &'a Element) -> Self {
-        match element {
-            Element::Text(text) => Self::Text(text),
-            Element::Int(int) => Self::Int(*int),
-            Element::Bytes(bytes) => Self::Bytes { base64: STANDARD.encode(bytes) },
-        }
-    }
-}
-
-#[derive(Serialize)]
-struct PrintedValue<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    json: Option<&'a RawValue>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    base64: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    content_type: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires_at: Option<u64>,
-}
-
-impl<'a> PrintedValue<'a> {
-    fn of(value: &'a Value) -> Self {
-        let is_json = value.content_type == ContentType::Json;
-        let json = if is_json { inline_json(value) } else { None };
-        let base64 = json.is_none().then(|| STANDARD.encode(&value.bytes));
-        let content_type = base64.is_some().then(|| value.content_type.name().to_owned());
-        Self { json, base64, content_type, expires_at: value.expires_at.map(|at| at.0) }
-    }
-}
-
-/// Returns JSON that can be part of a line without changes: it is valid, on one line, without white
-/// space around it, and not nested so deeply that parsers would refuse the whole page.
-fn inline_json(value: &Value) -> Option<&RawValue> {
-    let Value { bytes, .. } = value;
-    if value.excess_depth().is_some() || bytes.contains(&b'\n') || bytes.contains(&b'\r') {
-        return None;
-    }
-    serde_json::from_slice::<&RawValue>(bytes).ok().filter(|json| json.get().len() == bytes.len())
 }
 
 /// The name of a collection or key, as text or, if it is not UTF-8, as base64.
@@ -284,7 +109,7 @@ impl Name {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum RecordType {
     #[default]

@@ -312,7 +312,7 @@ impl PartitionBackup<'_> {
             let mut failure = None;
             for (at, result) in take(&mut unread).into_iter().zip(results) {
                 match result {
-                    Ok(lines) => (rows[at], retries) = (lines.transpose()?, Retries::default()),
+                    Ok(lines) => (rows[at], retries) = (lines, Retries::default()),
                     Err(error) => {
                         unread.push(at);
                         failure = Some(error);
@@ -329,7 +329,7 @@ impl PartitionBackup<'_> {
                 self.add(lines);
             } else {
                 self.progress.counts.deleted += 1;
-                self.add_line(&record::deleted(collection, key)?);
+                self.add_line(&record::deleted(collection, key));
             }
         }
         Ok(())
@@ -396,13 +396,8 @@ impl Retries {
     }
 }
 
-fn lines_of(row: Row) -> Result<Vec<String>, Failure> {
-    Ok(record::saved_lines(
-        &row.collection,
-        &row.key,
-        &row.view.unwrap_or(View::Absent),
-        row.lifetime,
-    )?)
+fn lines_of(row: Row) -> Vec<String> {
+    record::saved_lines(&row.collection, &row.key, &row.view.unwrap_or(View::Absent), row.lifetime)
 }
 
 /// Repeats a request that is not pinned.

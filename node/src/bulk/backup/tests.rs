@@ -163,9 +163,9 @@ fn lines_of(key: u32, view: &View) -> String {
     let collection = Bytes::from(vec![1; key as usize / 30 * 512]);
     let key = Bytes::from(vec![b'"', key as u8 * 6]);
     let lines = if *view == View::Absent {
-        vec![record::deleted(&collection, &key).unwrap()]
+        vec![record::deleted(&collection, &key)]
     } else {
-        record::lines(&collection, &key, view).unwrap()
+        record::lines(&collection, &key, view)
     };
     lines.join("\n") + "\n"
 }

@@ -49,7 +49,7 @@ pub(super) fn run(
                 survey.add(line.number, &record);
                 if valid <= SHOWN_COUNT {
                     let collection = record.collection.unwrap_or_default();
-                    record::saved_lines(&collection, &record.key, &record.view, record.lifetime)?
+                    record::saved_lines(&collection, &record.key, &record.view, record.lifetime)
                         .iter()
                         .try_for_each(|line| out.json(line))?;
                 }

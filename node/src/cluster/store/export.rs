@@ -73,7 +73,7 @@ fn print(
     let view = object.client_view(shown_as, wall);
     let lifetime = object.document_lifetime(shown_as, wall);
     if view != View::Absent {
-        for line in record::saved_lines(&place.collection, &place.key, &view, lifetime)? {
+        for line in record::saved_lines(&place.collection, &place.key, &view, lifetime) {
             out.json(&record::marked(&line, conflict))?;
         }
     }

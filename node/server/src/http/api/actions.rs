@@ -5,13 +5,12 @@
 //! Source: docs/reference/http.md#transactions.
 
 use axum::http::StatusCode;
-use serde::Serialize;
 use serde_json::json;
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 use shoal_protocol::address::Address;
 use shoal_protocol::conditional::{Change, Condition, IdempotencyKey, Version};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::View;
+use shoal_protocol::object::{Conflict, Skim, View};
 use shoal_protocol::time::WallTime;
 use shoal_protocol::transaction::{
     ACTIONS_COUNT_MAX, ActionKind, ActionResult, TurnId, UnmetAction,
@@ -22,8 +21,8 @@ use super::conditional::{RequestedChange, Terms, parse_idempotency_key};
 use super::operation::{self, JsonMembers, take};
 use super::parameters::WriteParameters;
 use crate::json::minify;
-use crate::json::record::RecordDocument;
 use crate::json::reports::Versioning;
+use crate::json::row::JsonRow;
 
 /// A transaction whose keyspaces are not looked up yet.
 #[derive(Debug)]
@@ -42,22 +41,6 @@ pub struct JsonAction {
     pub address: Address,
     pub kind: ActionKind,
     pub fence: Option<Version>,
-}
-
-#[derive(Serialize)]
-struct ResultsDocument<'a> {
-    results: Vec<ResultDocument<'a>>,
-}
-
-#[derive(Serialize)]
-struct ResultDocument<'a> {
-    version: Option<Version>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    record: Option<RecordDocument<'a>>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    superseded: bool,
 }
 
 impl JsonTransaction {
@@ -102,27 +85,16 @@ impl JsonTransaction {
     }
 
     /// Returns the response to the committed transaction: `{"results": [...]}`.
-    ///
-    /// # Errors
-    /// A record cannot be written as JSON.
-    pub fn response(&self, results: &[ActionResult]) -> serde_json::Result<Box<RawValue>> {
-        let views: Vec<Option<View>> = results
-            .iter()
-            .map(|result| result.value.clone().map(|value| View::Register { values: vec![value] }))
-            .collect();
-        let documents =
-            self.actions.iter().zip(results).zip(&views).map(|((action, result), view)| {
-                let Address { collection, key, .. } = &action.address;
-                let version = result.version;
-                let record = view.as_ref().map(|view| {
-                    RecordDocument::new(collection, key, view, None)
-                        .versioned(Versioning::new(version, None))
-                });
-                let superseded =
-                    action.kind == ActionKind::Get && version.is_some() && record.is_none();
-                ResultDocument { version, value: result.number, record, superseded }
-            });
-        to_raw_value(&ResultsDocument { results: documents.collect() })
+    #[must_use]
+    pub fn response(&self, results: &[ActionResult]) -> String {
+        let mut text = r#"{"results":["#.to_owned();
+        for (index, (action, result)) in self.actions.iter().zip(results).enumerate() {
+            if index > 0 {
+                text.push(',');
+            }
+            write_result(action, result, &mut text);
+        }
+        text + "]}"
     }
 
     /// Returns the response to the refused transaction, without HTTP's status:
@@ -148,6 +120,31 @@ impl JsonTransaction {
         Problem::new(StatusCode::CONFLICT, "refused", reasons.join("; "))
             .with(json!({ "unmet": documents }))
     }
+}
+
+/// Appends `{version, value?, record?, superseded?}`.
+fn write_result(action: &JsonAction, result: &ActionResult, out: &mut String) {
+    out.extend([r#"{"version":"#, &json!(result.version).to_string()]);
+    if let Some(number) = result.number {
+        out.extend([r#","value":"#, &number.to_string()]);
+    }
+
+    if let Some(value) = &result.value {
+        let row = JsonRow {
+            collection: &action.address.collection,
+            key: &action.address.key,
+            content: Skim::of_view(View::Register { values: vec![value.clone()] }, None),
+            conflict: Conflict::Siblings,
+            context: None,
+            versioning: Versioning::new(result.version, None),
+            weak: false,
+        };
+        out.push_str(r#","record":"#);
+        row.write_record(out);
+    } else if action.kind == ActionKind::Get && result.version.is_some() {
+        out.push_str(r#","superseded":true"#);
+    }
+    out.push('}');
 }
 
 pub(super) fn parse_turn_id(text: &str) -> Result<TurnId, String> {
@@ -274,11 +271,8 @@ mod tests {
     fn a_get_whose_value_is_gone_does_not_look_absent() {
         let get = parse(r#""get": true"#).unwrap();
         let response =
-            |version| get.response(&[ActionResult { version, ..ActionResult::default() }]).unwrap();
-        assert_eq!(response(None).get(), r#"{"results":[{"version":null}]}"#);
-        assert_eq!(
-            response(Some(Version(3))).get(),
-            r#"{"results":[{"version":3,"superseded":true}]}"#
-        );
+            |version| get.response(&[ActionResult { version, ..ActionResult::default() }]);
+        assert_eq!(response(None), r#"{"results":[{"version":null}]}"#);
+        assert_eq!(response(Some(Version(3))), r#"{"results":[{"version":3,"superseded":true}]}"#);
     }
 }

@@ -15,15 +15,15 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use axum::Json;
 use axum::body::{Body, Bytes};
+use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
 use futures_util::future::select;
 use futures_util::stream::{iter, poll_fn};
 use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 use shoal_core::admission::{Account, Reservation};
 use shoal_protocol::client::BATCH_COUNT_MAX;
 use shoal_protocol::error::RequestError;
@@ -35,7 +35,7 @@ use super::parameters::{self, ReadParameters, WriteParameters};
 use super::sessions::WriteNumber;
 use super::shown::ShownKey;
 use super::target::{AddressedObject, FoundRecord, SentWrite, WriteDocument, WriteOutcome};
-use super::{HttpCaller, Problem, accept, context, operation};
+use super::{HttpCaller, JSON, Problem, accept, context, operation};
 use crate::http::memory::{RequestMemory, no_capacity};
 use crate::http::problem::ProblemDocument;
 use crate::json::minify;
@@ -60,24 +60,17 @@ struct JsonItem {
     write: Option<(Terms, RequestedChange)>,
 }
 
-/// The response to one item.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum ItemResponse {
-    /// A record can have tens of megabytes, so it is not copied on the connection's thread.
-    Read {
-        status: u16,
-        record: Box<RawValue>,
-    },
-    Other(Box<RawValue>),
-}
+/// The response to one item: the text of a JSON object. It can have tens of megabytes, so it is not
+/// copied on the connection's thread.
+struct ItemResponse(String);
 
 impl ItemResponse {
-    fn text_bytes(&self) -> usize {
-        match self {
-            Self::Read { record, .. } => r#"{"status":200,"record":}"#.len() + record.get().len(),
-            Self::Other(text) => text.get().len(),
-        }
+    fn of_read(shown: ShownKey<'_>) -> Self {
+        Self(shown.between(r#"{"status":200,"record":"#, "}"))
+    }
+
+    const fn text_bytes(&self) -> usize {
+        self.0.len()
     }
 }
 
@@ -148,7 +141,9 @@ impl Batch {
         });
         let responses: Vec<ItemResponse> =
             iter(responses).buffered(CONCURRENT_ITEMS_MAX).collect().await;
-        caller.compute(text_bytes.into_inner(), move || Json(responses).into_response()).await
+        let bytes = text_bytes.into_inner();
+        let text = caller.compute(bytes, move || list(&responses, bytes)).await?;
+        Ok(([(CONTENT_TYPE, JSON)], text).into_response())
     }
 
     /// Responds to each item as soon as it is ready. Items that are ready together share a chunk.
@@ -222,17 +217,25 @@ impl Batch {
     }
 }
 
+/// Writes the responses as a JSON list.
+fn list(responses: &[ItemResponse], capacity: usize) -> String {
+    let mut text = String::with_capacity(capacity);
+    text.push('[');
+    for (index, ItemResponse(response)) in responses.iter().enumerate() {
+        if index > 0 {
+            text.push(',');
+        }
+        text.push_str(response);
+    }
+    text + "]"
+}
+
 /// Writes each response as a line, with `index` as its first member.
-fn lines(ready: &[ReadyItem], capacity: usize) -> Vec<u8> {
-    let mut text = Vec::with_capacity(capacity);
-    for ReadyItem { index, response, .. } in ready {
-        text.extend_from_slice(format!(r#"{{"index":{index}"#).as_bytes());
-        // serde cannot add a member to an object that is text already. So a comma replaces the
-        // response's opening brace.
-        let brace = text.len();
-        serde_json::to_writer(&mut text, response).expect("a response is JSON already");
-        text[brace] = b',';
-        text.push(b'\n');
+fn lines(ready: &[ReadyItem], capacity: usize) -> String {
+    let mut text = String::with_capacity(capacity);
+    for ReadyItem { index, response: ItemResponse(response), .. } in ready {
+        let members = response.strip_prefix('{').expect("a response is an object");
+        text.extend([r#"{"index":"#, &index.to_string(), ",", members, "\n"]);
     }
     text
 }
@@ -295,18 +298,17 @@ async fn run_item(
             r#as: writing.r#as,
         };
         let FoundRecord { record, context, .. } =
-            target.read(caller, &reading, seen.into(), ShownKey::json).await?;
+            target.read(caller, &reading, seen.into(), ItemResponse::of_read).await?;
 
         // An absent key of a keyspace that merges comes with a context, which its next write needs.
-        let record = match record {
-            Ok(record) => record,
+        let response = match record {
+            Ok(response) => response,
             Err(problem) if target.info.spec.kind.has_versions() => return Err(problem),
             Err(problem) => {
                 let context = context::text(&context);
                 return Ok(to_response(&AbsentResult { problem: problem.document(), context }));
             }
         };
-        let response = ItemResponse::Read { status: OK, record };
         // Other items may have been read at the same time, so the size is checked again. The first
         // record may have any size, or it could never be read.
         let before = bytes_count.fetch_add(response.text_bytes(), Relaxed);
@@ -339,7 +341,7 @@ fn check_capacity(bytes: usize) -> Result<(), Problem> {
 }
 
 fn to_response(response: &impl Serialize) -> ItemResponse {
-    ItemResponse::Other(to_raw_value(response).expect("responses have nothing that JSON has not"))
+    ItemResponse(serde_json::to_string(response).expect("responses have nothing that JSON has not"))
 }
 
 /// The second header turns off the buffering of nginx.
@@ -358,15 +360,3 @@ const RUNNING_BYTES: usize = 10 << 10;
 /// After this many bytes of a list, the remaining reads are refused, and the client must repeat
 /// them.
 const BYTES_MAX: usize = 16 << 20;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_length_of_a_response_is_known_before_its_record_is_copied() {
-        let response =
-            ItemResponse::Read { status: OK, record: to_raw_value(&["a", "\u{1}"]).unwrap() };
-        assert_eq!(response.text_bytes(), serde_json::to_string(&response).unwrap().len());
-    }
-}

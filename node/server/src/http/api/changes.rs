@@ -34,12 +34,12 @@ use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::PARTITIONS_COUNT;
 use shoal_protocol::id::Tenant;
-use shoal_protocol::time::WallTime;
 use shoal_protocol::watch::Watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::listing::{pieces, record_of, row_bytes};
+use super::listing::{pieces, row_bytes};
 use super::parameters::{Representation, WatchParameters};
+use super::shown::RowForm;
 use super::{HttpCaller, Problem};
 use crate::json::record;
 use crate::limits::time_shares::step;
@@ -293,14 +293,14 @@ impl ChangeStream {
         let mut text = String::new();
         for events in pieces(events, bytes_of) {
             let bytes = events.iter().map(bytes_of).sum();
-            let spec = self.spec;
             let representation = self.representation;
             let now = self.caller.now();
             let texts = Arc::clone(&self.caller.site.event_texts);
             let piece = if let Some(piece) = texts.find(representation, now, &events) {
                 piece
             } else {
-                let write = move |event: &WatchEvent| text_of(spec, representation, now, event);
+                let form = RowForm { spec: self.spec, representation, now };
+                let write = move |event: &WatchEvent| text_of(form, event);
                 let write_all = move || texts.find_or_write(representation, now, &events, write);
                 self.caller.compute(bytes, write_all).await??
             };
@@ -312,22 +312,18 @@ impl ChangeStream {
     }
 }
 
-fn text_of(
-    spec: KeyspaceSpec,
-    representation: Representation,
-    now: WallTime,
-    event: &WatchEvent,
-) -> Result<String, Problem> {
+fn text_of(form: RowForm, event: &WatchEvent) -> Result<String, Problem> {
     let (name, data) = match event {
         WatchEvent::CaughtUp => ("caught_up", "{}".to_owned()),
         WatchEvent::Restarted => ("restarted", "{}".to_owned()),
         WatchEvent::Progress => ("progress", "{}".to_owned()),
-        WatchEvent::Changed(row) => match record_of(spec, representation, now, row)? {
-            Some(record) if !row.object.is_empty() => ("changed", record),
-            Some(_) | None => {
-                ("deleted", record::deleted(&row.collection, &row.key).map_err(Problem::damaged)?)
+        WatchEvent::Changed(row) => {
+            let shown = form.read(row)?;
+            if !shown.row.content.is_absent() {
+                return Ok(shown.between("event: changed\ndata: ", "\n\n"));
             }
-        },
+            ("deleted", record::deleted(&row.collection, &row.key))
+        }
     };
     Ok(format!("event: {name}\ndata: {data}\n\n"))
 }

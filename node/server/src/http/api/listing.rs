@@ -12,15 +12,12 @@ use shoal_protocol::client::{
     ClientRequest, ClientResponse, Cursor, DataRequest, KeyspaceInfo, KeyspaceSpec, Page, Row,
     Scan, ScanScope,
 };
-use shoal_protocol::object::{Conflict, Object, Skim, Versioned, View};
-use shoal_protocol::time::WallTime;
 
 use super::accept::prefers_events;
 use super::parameters::{self, ListParameters, Representation, WatchParameters};
+use super::shown::{MEMBERS_BYTES, RowForm};
 use super::{CONTEXT, HttpCaller, JSON, Problem, changes, keyspaces, path};
-use crate::json::document::DocumentRow;
-use crate::json::record::RecordDocument;
-use crate::json::reports::{Versioning, is_weak};
+use crate::json::reports::is_weak;
 use crate::limits::time_shares::step;
 
 /// Responds to a request whose path ends with `/`: the path names a collection or a keyspace.
@@ -136,38 +133,38 @@ pub(super) async fn respond(
     rest: &str,
 ) -> Result<Response, Problem> {
     let mut text = r#"{"rows":["#.to_owned();
-    let mut separator = "";
     for rows in pieces(rows, row_bytes) {
         let bytes = rows.iter().map(row_bytes).sum();
-        let now = caller.now();
-        let write = move || records_of(spec, representation, now, &rows);
-        let records = caller.compute(bytes, write).await??;
-        let records_bytes = records.iter().map(String::len).sum::<usize>();
-        caller.held.count_text(text.len() + records_bytes)?;
-        // Copying a large record takes more than a client's quantum.
+        let form = RowForm { spec, representation, now: caller.now() };
+        let room = bytes + rows.len() * MEMBERS_BYTES + rest.len();
+        let write = move || {
+            text.reserve(room);
+            write_rows(form, &rows, &mut text).map(|()| text)
+        };
+        text = caller.compute(bytes, write).await??;
+        caller.held.count_text(text.len())?;
+        // The pieces of a page together take more than a client's quantum.
         step().await;
-        text.reserve(records_bytes + records.len() + rest.len() + "],}".len());
-        for record in records {
-            text.extend([std::mem::replace(&mut separator, ","), &record]);
-        }
     }
     text.extend(["],", rest, "}"]);
     Ok(([(CONTENT_TYPE, JSON)], text).into_response())
 }
 
-/// Writes rows as JSON. Leaves out those whose values have expired since the coordinator has
-/// examined them.
-fn records_of(
-    spec: KeyspaceSpec,
-    representation: Representation,
-    now: WallTime,
-    rows: &[Row],
-) -> Result<Vec<String>, Problem> {
-    let mut records = Vec::with_capacity(rows.len());
+/// Appends rows to a list that has begun. Leaves out those whose values have expired since the
+/// coordinator has examined them.
+fn write_rows(form: RowForm, rows: &[Row], out: &mut String) -> Result<(), Problem> {
     for row in rows {
-        records.extend(record_of(spec, representation, now, row)?);
+        let shown = form.read(row)?;
+        // In a listing of keys, no row has an object.
+        if shown.row.content.is_absent() && !row.object.is_empty() {
+            continue;
+        }
+        if !out.ends_with('[') {
+            out.push(',');
+        }
+        shown.write(out);
     }
-    Ok(records)
+    Ok(())
 }
 
 /// Returns the bytes of a row. Names count, because a listing of keys has no objects.
@@ -194,95 +191,16 @@ pub(super) fn pieces<T>(items: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Ve
     pieces
 }
 
-/// Returns the JSON of a row; `None` if its object shows nothing. A row that came without its
-/// object has only its key.
-pub(super) fn record_of(
-    spec: KeyspaceSpec,
-    representation: Representation,
-    now: WallTime,
-    row: &Row,
-) -> Result<Option<String>, Problem> {
-    if spec.kind.has_versions() && !row.object.is_empty() {
-        return versioned_record(spec.conflict(), representation, row);
-    }
-    let skim = (!row.object.is_empty()).then(|| Skim::of(&row.object, spec.conflict(), now));
-    let skim = skim.transpose().map_err(Problem::damaged)?;
-    if skim.as_ref().is_some_and(Skim::is_absent) {
-        return Ok(None);
-    }
-
-    let collection = &row.collection;
-    let key = &row.key;
-    let context = match &row.context {
-        Some(context) if !row.object.is_empty() => {
-            Some(super::context::of_read(context, &row.object)?)
-        }
-        context => context.clone(),
-    };
-    let context = context.as_ref().map(super::context::text);
-    let mut text = Vec::with_capacity(row_bytes(row) + MEMBERS_BYTES);
-    let written = match (representation, skim) {
-        (Representation::Document, Some(skim)) => {
-            let document = DocumentRow::of_skim(collection, key, skim, spec.conflict(), context);
-            serde_json::to_writer(&mut text, &document)
-        }
-        // A key alone has the same JSON in both representations.
-        (Representation::Document | Representation::Record, skim) => {
-            let (lifetime, view) =
-                skim.map_or((None, View::Absent), |skim| (skim.lifetime, skim.into_view()));
-            let record = RecordDocument::new(collection, key, &view, context).expiring(
-                spec.conflict(),
-                &view,
-                lifetime,
-            );
-            serde_json::to_writer(&mut text, &record)
-        }
-    };
-    written.map_err(Problem::damaged)?;
-    String::from_utf8(text).map(Some).map_err(Problem::damaged)
-}
-
-/// Does the same for a row of a consistent keyspace, whose ledger has the version and the expiry.
-fn versioned_record(
-    conflict: Conflict,
-    representation: Representation,
-    row: &Row,
-) -> Result<Option<String>, Problem> {
-    let object = Object::decode_shared(&row.object).map_err(Problem::damaged)?;
-    let state = Versioned::of(&object).ok_or_else(Problem::unexpected_response)?;
-    let Some(value) = state.expiring_value() else { return Ok(None) };
-
-    let view = View::Register { values: vec![value] };
-    let versioning = Versioning::new(state.version(), state.ledger.lease);
-    let collection = &row.collection;
-    let key = &row.key;
-    let context = row.context.as_ref().map(ToString::to_string);
-    let text = match representation {
-        Representation::Document => serde_json::to_string(
-            &DocumentRow::new(collection, key, &view, context)
-                .expiring(conflict, &view, None)
-                .versioned(versioning),
-        ),
-        Representation::Record => serde_json::to_string(
-            &RecordDocument::new(collection, key, &view, context)
-                .expiring(conflict, &view, None)
-                .versioned(versioning),
-        ),
-    };
-    text.map(Some).map_err(Problem::damaged)
-}
-
 /// Rows of a page, if the request sets no limit.
 pub(super) const ROWS_COUNT: u32 = 100;
-/// Bytes that a usual context and the names of the members add to the JSON of a row.
-const MEMBERS_BYTES: usize = 128;
 /// Bytes of rows after which a piece of a page ends. Nested maps of this size take about 20 ms.
 const PIECE_BYTES: usize = 32 << 10;
 
 #[cfg(test)]
 mod tests {
     use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout};
-    use shoal_protocol::object::Conflict;
+    use shoal_protocol::object::{Conflict, Object};
+    use shoal_protocol::time::WallTime;
 
     use super::*;
 
@@ -296,8 +214,10 @@ mod tests {
         };
         let rows = [row("gone", Object::default().encode()), row("listed", Bytes::new())];
         let spec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Lww));
-        let records = records_of(spec, Representation::Document, WallTime(0), &rows);
-        assert!(records.is_ok_and(|records| records.len() == 1 && records[0].contains("listed")));
+        let form = RowForm { spec, representation: Representation::Document, now: WallTime(0) };
+        let mut list = "[".to_owned();
+        write_rows(form, &rows, &mut list).unwrap();
+        assert_eq!(list, r#"[{"key":"listed"}"#);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use shoal_protocol::query::{Aggregate, QueryForm};
 use super::listing::{self, ROWS_COUNT};
 use super::parameters::{self, QueryParameters, Representation};
 use super::{HttpCaller, JSON, Problem};
-use crate::json::document::FieldsRow;
+use crate::json::row::FieldsRow;
 
 /// Responds with one page of a query.
 pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Response, Problem> {

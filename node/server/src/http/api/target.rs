@@ -12,10 +12,10 @@ use shoal_client::lifetime::{Lifetime, check_within};
 use shoal_protocol::address::{Address, Place};
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    self, ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate,
+    self, ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate, Row,
 };
 use shoal_protocol::conditional::Version;
-use shoal_protocol::object::{Footprint, Object, Operation, SeenTotals, View};
+use shoal_protocol::object::{Footprint, Object, Operation};
 use shoal_protocol::time::WallTime;
 
 use super::conditional::{DoneDocument, RequestedChange, Terms};
@@ -23,9 +23,8 @@ use super::context::SeenContext;
 use super::documents::{DocumentForm, DocumentWrite, keep_lifetime, read_lifetime};
 use super::parameters::{QuorumParameter, ReadParameters, Representation, WriteParameters};
 use super::sessions::WriteNumber;
-use super::shown::ShownKey;
+use super::shown::{RowForm, ShownKey};
 use super::{HttpCaller, Problem, context, keyspaces};
-use crate::json::reports::Versioning;
 
 /// The object that an address names, and its keyspace.
 pub(super) struct AddressedObject {
@@ -86,41 +85,25 @@ impl AddressedObject {
         caller: &HttpCaller,
         reading: &ReadParameters,
         min_ctx: Option<EncodedContext>,
-        show: fn(ShownKey) -> Result<T, Problem>,
+        show: fn(ShownKey<'_>) -> T,
     ) -> Result<FoundRecord<T>, Problem> {
         let Got { object, context, weak, .. } = self.get(caller, reading, min_ctx, None).await?;
 
-        // Decoding and writing JSON can take long, and may run on another thread. So the closure
-        // owns all that it uses.
+        // Writing JSON can take long, and may run on another thread. So the closure owns all that
+        // it uses.
         let object_bytes = object.len();
-        let place = self.place.clone();
-        let conflict = self.info.spec.conflict();
-        let has_versions = self.info.spec.kind.has_versions();
-        let now = caller.now();
-        let representation = reading.r#as;
+        let Place { collection, key, .. } = self.place.clone();
+        let row = Row { collection, key, object, context: Some(context) };
+        let form =
+            RowForm { spec: self.info.spec, representation: reading.r#as, now: caller.now() };
         let record = move || {
-            let object = Object::decode_shared(&object).map_err(Problem::damaged)?;
-            let context =
-                if has_versions { context } else { context.with_totals(&SeenTotals::of(&object)) };
-            let view = object.client_view(conflict, now);
-            let versioning = Versioning::of(&object);
-            let record = if view == View::Absent {
-                Err(Problem::not_found(weak))
-            } else {
-                let lifetime = object.document_lifetime(conflict, now);
-                let context = context::text(&context);
-                show(ShownKey {
-                    place,
-                    view,
-                    conflict,
-                    lifetime,
-                    context,
-                    versioning,
-                    weak,
-                    representation,
-                })
-            };
-            Ok(FoundRecord { record, context, version: versioning.version })
+            let mut shown = form.read(&row)?;
+            shown.row.weak = weak;
+            let context = shown.row.context.clone().expect("the row was given a context");
+            let version = shown.row.versioning.version;
+            let is_absent = shown.row.content.is_absent();
+            let record = if is_absent { Err(Problem::not_found(weak)) } else { Ok(show(shown)) };
+            Ok(FoundRecord { record, context, version })
         };
         caller.compute(object_bytes, record).await?
     }

@@ -57,14 +57,11 @@ pub(super) async fn run(
     let results = outcome.map_err(|unmet| sent.problem(&unmet))?;
     let values_bytes =
         results.iter().flat_map(|result| &result.value).map(|value| value.bytes.len()).sum();
-    let text = caller
-        .compute(values_bytes, move || sent.response(&results))
-        .await?
-        .map_err(Problem::damaged)?;
+    let text = caller.compute(values_bytes, move || sent.response(&results)).await?;
     if !is_read_only {
-        caller.held.force_text(text.get().len());
+        caller.held.force_text(text.len());
     }
-    Ok(([(CONTENT_TYPE, JSON)], Box::<str>::from(text).into_string()).into_response())
+    Ok(([(CONTENT_TYPE, JSON)], text).into_response())
 }
 
 /// The body of `POST /v1/turn`. Exactly one of the lists is given.

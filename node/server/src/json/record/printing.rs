@@ -2,39 +2,38 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
-use serde::Serialize;
 use shoal_protocol::object::{Conflict, DocumentLifetime, View};
 
-use super::{Name, RecordType, Typed, typed};
+use super::{by_type, write_names, write_typed};
 
 /// Returns the lines for a row: normally one. If concurrent writes left several types, each has a
 /// line. An absent object has a line with its name only.
-pub fn lines(collection: &Bytes, key: &Bytes, view: &View) -> std::io::Result<Vec<String>> {
+pub fn lines(collection: &[u8], key: &[u8], view: &View) -> Vec<String> {
     saved_lines(collection, key, view, None)
 }
 
 /// Returns the `lines` for an export or a backup, where a document has its lifetime.
 pub fn saved_lines(
-    collection: &Bytes,
-    key: &Bytes,
+    collection: &[u8],
+    key: &[u8],
     view: &View,
     lifetime: Option<DocumentLifetime>,
-) -> std::io::Result<Vec<String>> {
-    let collection = (!collection.is_empty()).then(|| Name::of(collection));
-    let line = |content: Option<Typed<'_>>| {
-        let document = lifetime
-            .filter(|_| content.as_ref().is_some_and(|content| content.kind == RecordType::Map));
-        let printed =
-            Printed { collection: collection.clone(), key: Name::of(key), content, document };
-        Ok(serde_json::to_string(&printed)?)
-    };
-    let contents = typed(view);
-    if contents.is_empty() {
-        Ok(vec![line(None)?])
-    } else {
-        contents.into_iter().map(Some).map(line).collect()
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    for content in by_type(std::slice::from_ref(view)) {
+        let mut line = line_start(collection, key) + ",";
+        write_typed(content, &mut line);
+        if let (View::Map(_), Some(lifetime)) = (content, lifetime) {
+            let end = lifetime.expires_at.map_or_else(|| "null".to_owned(), |at| at.0.to_string());
+            line.extend([DOCUMENT_START, &end, "}"]);
+        }
+        lines.push(line + "}");
     }
+
+    if lines.is_empty() {
+        lines.push(line_start(collection, key) + "}");
+    }
+    lines
 }
 
 /// Returns one of the `saved_lines` as an export has it. Under `delete_wins`, a patch stores no
@@ -54,29 +53,19 @@ pub fn marked(line: &str, conflict: Conflict) -> Cow<'_, str> {
 }
 
 /// Returns the line for a key that was deleted.
-pub fn deleted(collection: &Bytes, key: &Bytes) -> std::io::Result<String> {
-    let collection = (!collection.is_empty()).then(|| Name::of(collection));
-    Ok(serde_json::to_string(&Deleted { collection, key: Name::of(key), deleted: true })?)
+pub fn deleted(collection: &[u8], key: &[u8]) -> String {
+    line_start(collection, key) + r#","deleted":true}"#
 }
 
-#[derive(Serialize)]
-struct Printed<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    collection: Option<Name>,
-    key: Name,
-    #[serde(flatten)]
-    content: Option<Typed<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    document: Option<DocumentLifetime>,
+/// Returns a line up to the end of its names.
+fn line_start(collection: &[u8], key: &[u8]) -> String {
+    let mut line = String::with_capacity(LINE_BYTES);
+    line.push('{');
+    write_names(collection, key, &mut line);
+    line
 }
 
-#[derive(Serialize)]
-struct Deleted {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    collection: Option<Name>,
-    key: Name,
-    deleted: bool,
-}
-
+/// Memory with which a line begins: enough for the names and a small value.
+const LINE_BYTES: usize = 128;
 /// How the last member of a document's line begins.
 const DOCUMENT_START: &str = r#","document":{"expires_at":"#;

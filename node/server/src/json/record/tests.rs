@@ -11,7 +11,7 @@ fn register(values: Vec<Value>) -> View {
 
 fn round_trip(record: &JsonRecord) -> JsonRecord {
     let collection = record.collection.clone().unwrap_or_default();
-    let lines = lines(&collection, &record.key, &record.view).unwrap();
+    let lines = lines(&collection, &record.key, &record.view);
     assert_eq!(lines.len(), 1);
     assert!(!lines[0].contains('\n'));
     JsonRecord::parse(&lines[0]).unwrap_or_else(|error| panic!("{}: {error}", lines[0]))
@@ -42,7 +42,7 @@ fn the_natural_form_of_each_type_is_golden() {
     let shown: Vec<String> =
         [register(values), set, View::Counter(-5), View::Flag(true), View::Map(map)]
             .iter()
-            .map(|view| lines(&collection, &key, view).unwrap().remove(0))
+            .map(|view| lines(&collection, &key, view).remove(0))
             .collect();
 
     let head = r#"{"collection":"c","key":{"base64":"/g=="},"type":"#;
@@ -96,7 +96,7 @@ fn maps_nested_too_deeply_are_refused_before_they_fill_the_stack() {
 #[test]
 fn several_live_types_are_several_lines() {
     let conflict = View::Conflict(vec![View::Flag(true), View::Counter(2)]);
-    let shown = lines(&Bytes::new(), &Bytes::from_static(b"k"), &conflict).unwrap();
+    let shown = lines(&Bytes::new(), &Bytes::from_static(b"k"), &conflict);
     assert_eq!(
         shown,
         [r#"{"key":"k","type":"flag","value":true}"#, r#"{"key":"k","type":"counter","value":2}"#]
@@ -210,9 +210,6 @@ fn a_saved_document_keeps_its_lifetime() {
         let line =
             format!(r#"{{"key":"k","type":"map","value":{{}},"document":{{"expires_at":{end}}}}}"#);
         let record = JsonRecord::parse(&line).unwrap();
-        assert_eq!(
-            saved_lines(&Bytes::new(), &record.key, &record.view, record.lifetime).unwrap(),
-            [line]
-        );
+        assert_eq!(saved_lines(&Bytes::new(), &record.key, &record.view, record.lifetime), [line]);
     }
 }

@@ -33,4 +33,15 @@ impl Versioning {
             .map(|state| Self::new(state.version(), state.ledger.lease))
             .unwrap_or_default()
     }
+
+    /// Appends the members that are present to an object, each after a comma.
+    pub fn write_members(&self, out: &mut String) {
+        if let Some(Version(version)) = self.version {
+            out.extend([r#","version":"#, &version.to_string()]);
+        }
+        if let Some(lease) = self.lease {
+            let lease = serde_json::to_string(&lease).expect("a lease has only numbers");
+            out.extend([r#","lease":"#, &lease]);
+        }
+    }
 }

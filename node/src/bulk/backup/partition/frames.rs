@@ -67,7 +67,7 @@ fn encode(
 ) -> Result<PartitionProgress, Failure> {
     let mut lines = Vec::new();
     for row in saved_rows(scan, rows) {
-        for line in lines_of(row?)? {
+        for line in lines_of(row?) {
             progress.counts.records += 1;
             lines.extend_from_slice(line.as_bytes());
             lines.push(b'\n');

@@ -23,9 +23,10 @@ use crate::time::WallTime;
 /// An encoded object as a reader sees it. `Document::of_skim` converts it to JSON.
 #[derive(Debug)]
 pub struct Skim<'a> {
-    pub(crate) input: &'a Bytes,
+    /// The bytes of which the plain values are slices.
+    pub input: &'a Bytes,
     /// `None` if the object is absent.
-    pub(crate) content: Option<Skimmed<'a>>,
+    pub content: Option<Skimmed<'a>>,
     /// The weight of what was read, in bytes.
     pub(crate) weight: usize,
     /// See `Object::document_lifetime`.
@@ -34,8 +35,10 @@ pub struct Skim<'a> {
 
 /// What shows at one place.
 #[derive(Debug)]
-pub(crate) enum Skimmed<'a> {
+pub enum Skimmed<'a> {
+    /// A register with one value.
     Value(PlainValue<'a>),
+    /// The fields that show something, in the order of their names.
     Map(Vec<(&'a str, Self)>),
     /// At least one view; exactly one at the top level.
     Decoded(Vec<View>),
@@ -43,7 +46,7 @@ pub(crate) enum Skimmed<'a> {
 
 /// A `Value` whose bytes are a slice of the input.
 #[derive(Debug)]
-pub(crate) struct PlainValue<'a> {
+pub struct PlainValue<'a> {
     pub(crate) content_type: ContentType,
     pub(crate) bytes: &'a [u8],
     expires_at: Option<WallTime>,
@@ -69,6 +72,20 @@ impl<'a> Skim<'a> {
         Skimmer::new(input, conflict, wall)?.object(Some(&names))
     }
 
+    /// Takes content that is decoded already.
+    #[must_use]
+    pub fn of_view(view: View, lifetime: Option<DocumentLifetime>) -> Self {
+        static NO_INPUT: Bytes = Bytes::new();
+        let content = (view != View::Absent).then(|| Skimmed::Decoded(vec![view]));
+        Self { input: &NO_INPUT, content, weight: 0, lifetime }
+    }
+
+    /// Returns the value, if the content is a register without siblings.
+    #[must_use]
+    pub fn only_value(&self) -> Option<Value> {
+        self.content.as_ref()?.only_value(self.input)
+    }
+
     /// Returns whether the reader sees no content.
     #[must_use]
     pub const fn is_absent(&self) -> bool {
@@ -90,6 +107,19 @@ impl<'a> Skim<'a> {
 }
 
 impl Skimmed<'_> {
+    /// Returns the value of a place that shows nothing else.
+    pub(crate) fn only_value(&self, input: &Bytes) -> Option<Value> {
+        match self {
+            Self::Value(value) => Some(value.to_value(input)),
+            Self::Map(_) => None,
+            Self::Decoded(views) => {
+                let [View::Register { values }] = views.as_slice() else { return None };
+                let [value] = values.as_slice() else { return None };
+                Some(value.clone())
+            }
+        }
+    }
+
     /// Returns the view of a place that has only one.
     fn into_view(self, input: &Bytes) -> View {
         match self {
@@ -130,7 +160,9 @@ fn has_expiry(view: &View) -> bool {
 }
 
 impl PlainValue<'_> {
-    pub(crate) fn to_value(&self, input: &Bytes) -> Value {
+    /// Returns the value. It shares the memory of `input`, which must be that of its `Skim`.
+    #[must_use]
+    pub fn to_value(&self, input: &Bytes) -> Value {
         let content_type = self.content_type.clone();
         let expires_at = self.expires_at;
         Value { content_type, bytes: input.slice_ref(self.bytes), expires_at }
