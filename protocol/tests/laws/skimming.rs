@@ -32,6 +32,7 @@ pub(crate) fn check_skim(
         skim.has_expiry() || !format!("{view:?} {:?}", skim.lifetime).contains("expires_at: Some"),
         "an expiry is lost"
     );
+    prop_assert!(!(skim.is_plain && Object::has_counter_in(bytes)?), "a counter is not plain");
     prop_assert_eq!(skim.into_view(), view);
     prop_assert!(Object::has_siblings_in(bytes)? || object.lww_losers().is_empty());
     Ok(())

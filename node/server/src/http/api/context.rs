@@ -1,13 +1,12 @@
 //! Contexts as text: in the header `Shoal-Context` of requests and responses, and in JSON
 //! documents.
 
-use axum::body::Bytes;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::KeyspaceKind;
-use shoal_protocol::object::{Conflict, Object, Operation, SeenTotals};
+use shoal_protocol::object::{Conflict, Object, Operation, SeenTotals, Skim};
 
 use super::Problem;
 
@@ -94,13 +93,17 @@ impl From<SeenContext> for Option<EncodedContext> {
 }
 
 /// Returns the context of a read as a client gets it: with the totals of the object's counters.
-pub(super) fn of_read(context: &EncodedContext, object: &Bytes) -> Result<EncodedContext, Problem> {
+pub(super) fn of_read(
+    context: &EncodedContext,
+    skim: &Skim<'_>,
+) -> Result<EncodedContext, Problem> {
     // Most rows have no counter, and need not be decoded.
-    let totals = if Object::has_counter_in(object).map_err(Problem::damaged)? {
-        SeenTotals::of(&Object::decode_shared(object).map_err(Problem::damaged)?)
-    } else {
-        SeenTotals::default()
-    };
+    let totals =
+        if !skim.is_plain && Object::has_counter_in(skim.input).map_err(Problem::damaged)? {
+            SeenTotals::of(&Object::decode_shared(skim.input).map_err(Problem::damaged)?)
+        } else {
+            SeenTotals::default()
+        };
     Ok(context.with_totals(&totals))
 }
 

@@ -46,8 +46,9 @@ impl RowForm {
             versioning = Versioning::of(&object);
             Skim::of_view(object.client_view(conflict, self.now), None)
         } else {
-            context = context.map(|sealed| context::of_read(&sealed, &row.object)).transpose()?;
-            Skim::of(&row.object, conflict, self.now).map_err(Problem::damaged)?
+            let skim = Skim::of(&row.object, conflict, self.now).map_err(Problem::damaged)?;
+            context = context.map(|sealed| context::of_read(&sealed, &skim)).transpose()?;
+            skim
         };
 
         let Row { collection, key, .. } = row;

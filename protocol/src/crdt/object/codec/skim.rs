@@ -31,6 +31,8 @@ pub struct Skim<'a> {
     pub(crate) weight: usize,
     /// See `Object::document_lifetime`.
     pub lifetime: Option<DocumentLifetime>,
+    /// Whether all places that were read are plain, including those that show nothing.
+    pub is_plain: bool,
 }
 
 /// What shows at one place.
@@ -77,7 +79,7 @@ impl<'a> Skim<'a> {
     pub fn of_view(view: View, lifetime: Option<DocumentLifetime>) -> Self {
         static NO_INPUT: Bytes = Bytes::new();
         let content = (view != View::Absent).then(|| Skimmed::Decoded(vec![view]));
-        Self { input: &NO_INPUT, content, weight: 0, lifetime }
+        Self { input: &NO_INPUT, content, weight: 0, lifetime, is_plain: false }
     }
 
     /// Returns the value, if the content is a register without siblings.
@@ -230,11 +232,13 @@ impl<'a> Skimmer<'a> {
         self.weight += object.weight();
         let view = object.view(self.conflict, self.wall);
         let content = (view != View::Absent).then(|| Skimmed::Decoded(vec![view]));
-        Ok(self.finish(content, object.document_lifetime(self.conflict, self.wall)))
+        let lifetime = object.document_lifetime(self.conflict, self.wall);
+        Ok(Skim { is_plain: false, ..self.finish(content, lifetime) })
     }
 
     fn finish(&self, content: Option<Skimmed<'a>>, lifetime: Option<DocumentLifetime>) -> Skim<'a> {
-        Skim { input: self.input, content, weight: self.weight, lifetime }
+        let is_plain = self.decoder.is_none();
+        Skim { input: self.input, content, weight: self.weight, lifetime, is_plain }
     }
 
     /// Reads a field inside of `depth` maps; `None` if it shows nothing.
