@@ -582,7 +582,13 @@ export function cheapest(items, costsOf) {
 
 export const countOf = (item, items) => items.filter((one) => one === item).length;
 export const newSlot = () => randomHex().slice(16);
-export const keyspaceOf = (at) => decodeURIComponent(at.split('/')[0]);
+
+export function keyspaceOf(at) {
+  const end = at.indexOf('/');
+  const name = end < 0 ? at : at.slice(0, end);
+  // Each call asks this twice, and decoding costs far more than the search.
+  return name.includes('%') ? decodeURIComponent(name) : name;
+}
 
 async function fetchToken(source) {
   try {

@@ -13,8 +13,10 @@ const NOTES_MAX = 10_000;
 
 // Reads a JSON array or object. If it has long numbers, `exactValues` gets its exact form.
 export function parseWithDigits(text) {
+  // `parse` would search the text for long numbers once more.
+  if (!LONG_NUMBER.test(text)) return JSON.parse(text);
   const value = parse(text);
-  if (LONG_NUMBER.test(text)) exactValues.set(value, parseExact(text));
+  exactValues.set(value, parseExact(text));
   return value;
 }
 
