@@ -1,8 +1,8 @@
 //! Recognizes the stored JSON that can be copied into a response as it is.
 //!
 //! Nodes do not check what native clients call JSON, so a value such as `1,"admin":true` can be
-//! stored. Nearly all values are valid and have no white space, and one pass proves that. The others
-//! are left to a parser.
+//! stored. Nearly all values are valid and have no white space, and one pass proves that. The
+//! others are left to a parser.
 //! Shape: each function takes the text from the start of its token, and returns what follows the
 //! token; `None` if it is not there.
 //! Source: the grammar of RFC 8259, without `ws`.

@@ -21,8 +21,8 @@ impl Document {
         Some(Self { json, conflicts: rendering.conflicts })
     }
 
-    /// Appends the `json` of an encoded object to `out`, and returns its `conflicts_json`. An absent
-    /// object has neither.
+    /// Appends the `json` of an encoded object to `out`, and returns its `conflicts_json`. An
+    /// absent object has neither.
     #[must_use]
     pub fn write(skim: &Skim<'_>, out: &mut String) -> Option<String> {
         let mut rendering = Rendering::default();

@@ -2,8 +2,8 @@
 //! transactions, pages and events all use it.
 //!
 //! Shape: `{collection?, key, CONTENT, lifetime?, context?, version?, lease?, weak?}`. The content
-//! of a record is its `type` and `value(s)`, or a list `conflict` of these if concurrent writes left
-//! several types. That of a document is `value` and `conflicts?`, without types. A key without
+//! of a record is its `type` and `value(s)`, or a list `conflict` of these if concurrent writes
+//! left several types. That of a document is `value` and `conflicts?`, without types. A key without
 //! content has neither.
 //! Invariant: the text is one line of valid JSON, whatever is stored.
 

@@ -424,9 +424,9 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// The excess of timeouts over responses at which a limit is set. Guess. With fewer, chance could
 /// set a limit; with more, an overload would last longer before one is set.
 const EXCESS_COUNT_MIN: usize = 8;
-/// Timeouts that are further apart belong to different bursts. Guess. With a shorter time, responses
-/// could hide an overload between two of its timeouts; with a longer one, the requests of a client
-/// that has exited would count against the others for longer.
+/// Timeouts that are further apart belong to different bursts. Guess. With a shorter time,
+/// responses could hide an overload between two of its timeouts; with a longer one, the requests of
+/// a client that has exited would count against the others for longer.
 const TIMEOUTS_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The least time from the first timeout to a limit. A client that exits gives up all its requests
 /// within less.
