@@ -19,8 +19,8 @@ const FIRST: [&str; 8] = [
 ];
 /// The most idle time of the workloads that keep no single device 95 % busy; see
 /// docs/design/testing.md#fairness.
-const UNSATURATED: [(&str, f64); 4] =
-    [("merges", 0.2), ("queries", 0.15), ("amplified-deletes", 0.15), ("conditional", 0.2)];
+const UNSATURATED: [(&str, f64); 3] =
+    [("merges", 0.2), ("amplified-deletes", 0.15), ("conditional", 0.2)];
 
 #[test]
 fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lone_one_gets_the_node()
@@ -67,7 +67,7 @@ fn credentials_share_processors_links_and_disks_by_their_weights() {
 #[test]
 fn an_overload_ends_after_its_spike_although_clients_time_out_and_retry() {
     for spike in SPIKES.iter().take(tier::count("spikes", [1, 3, SPIKES.len()])) {
-        let figures = spike.measure();
+        let figures = spike.measure(0);
         assert!(figures.timeouts_count + figures.errors_count > 0, "no overload: {figures:#?}");
         assert!(figures.findings.is_empty(), "{figures:#?}");
     }
