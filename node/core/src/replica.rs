@@ -11,6 +11,7 @@
 //! | `waiting` | responses that wait for the disk, and requests that wait for a row |
 //! | `fairness`, `scheduler`, `backpressure` | sharing the processor and the disk among clients |
 //! | `minting`, `minter`, `authors` | writes of clients without a session |
+//! | `unread` | sloppy writes that could read no replica |
 //! | `loading` | pages of bulk loads |
 //! | `voting` | the acceptor of Paxos |
 //! | `pages`, `lookup`, `watching`, `backup` | scans, queries, watches and backups |
@@ -48,6 +49,7 @@ mod scheduler;
 mod serving;
 #[cfg(test)]
 mod tests;
+mod unread;
 mod validating;
 mod voting;
 mod waiting;

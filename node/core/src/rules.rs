@@ -67,6 +67,9 @@ pub enum Rule {
     FieldsEndWithDocument,
     /// A put prolongs the fields that end with its document, also those that it has not seen.
     PutsProlongFields,
+    /// A number or an array whose writer could read no replica gets none of the edits that the
+    /// present values have taken up.
+    UnreadValuesEndOldEdits,
     /// A node that has just rejoined the others does not rely on the dates that it holds.
     RejoinersCheckDates,
     /// The reads of a backup include each replica whose feed position it notes.

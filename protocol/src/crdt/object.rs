@@ -110,6 +110,7 @@ mod removed;
 mod reset;
 mod seen_totals;
 mod target;
+mod unread;
 mod validate;
 pub(crate) mod value;
 #[cfg(test)]

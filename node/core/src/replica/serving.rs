@@ -240,9 +240,11 @@ impl<T: Clone> Replica<T> {
         if self.store.awaits_flush(key) {
             return Err(Refusal::overloaded(Resource::Writes).into());
         }
-        let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
+        let mut delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         let incoming = IncomingDelta { key, delta: &delta, bytes_count: bytes.len(), cause };
+        let is_client_write = incoming.is_client_write();
         self.check_merge(&cx, incoming)?;
+        self.complete_unread(&cx, key, &mut delta, bytes)?;
 
         // From here on the delta is accepted, and counts in metrics and quotas.
         let RequestContext { now, from, partition, out, .. } = cx;
@@ -262,7 +264,7 @@ impl<T: Clone> Replica<T> {
         // Store the delta. Only the acks of clients' writes are delayed to slow their senders down.
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
         let ack = ReplicaEffect::Ack { to: from, partition, lsn, minted: None };
-        if incoming.is_client_write() {
+        if is_client_write {
             self.ack_with_backpressure(now, lsn, ack, out);
         } else {
             self.respond_when_synced(lsn, ack, out);

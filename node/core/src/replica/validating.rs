@@ -71,7 +71,7 @@ impl<T: Clone> Replica<T> {
 
         // Decode the delta only now. While the request waited for its row, the decoded form could
         // have taken many times the memory.
-        let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
+        let mut delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         check_first_type(object, &delta, may_create, cx.now.wall)?;
         match checks.check_content(object, &delta, must_win) {
             // The context has too many gaps for this session, but a write without one leaves none.
@@ -99,6 +99,7 @@ impl<T: Clone> Replica<T> {
             return Err(Refusal::Request(RequestError::CounterChanged).into());
         }
         checks.take_space(object, &delta, &mut self.last_space, &self.quotas)?;
+        self.complete_unread(&cx, key, &mut delta, bytes)?;
 
         // Store the delta. `Validated` leaves before the sync, so that the disks of all replicas
         // work at the same time. Only the ack counts towards the quorum.

@@ -228,7 +228,11 @@ impl NumberedTask {
         if !self.operate.is_lifetime_new {
             inherit_lifetime(found, &mut adapted, conflict, wall);
         }
-        let delta = numbered.bind_as(&adapted, found, wall)?.encode();
+        let mut delta = numbered.bind_as(&adapted, found, wall)?;
+        if read.is_none() {
+            delta.note_as_unread();
+        }
+        let delta = delta.encode();
         // The delta can exceed what a session may send, if it resets very many counters. The
         // operation then goes without its session, and a replica binds it.
         Ok(Object::decode_delta(&delta).is_ok().then(|| Write {

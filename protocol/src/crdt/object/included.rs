@@ -122,6 +122,17 @@ impl Object {
 }
 
 impl Body {
+    /// Returns the path of the field that has `dot`.
+    pub(super) fn path_of(&self, dot: Dot) -> Path {
+        let mut path = Path::new();
+        let mut here = self;
+        while let Some((name, below)) = here.map.key_of(dot).zip(here.map.holder(dot)) {
+            path.push(name.clone());
+            here = below;
+        }
+        path
+    }
+
     /// Returns all that the values of this field include, of those that `select` chooses.
     pub(crate) fn included_in(&self, select: impl Fn(Dot, &Entry) -> bool) -> Counter {
         let mut all = Counter::default();
@@ -157,12 +168,5 @@ fn with_resets_included(field: &Body) -> Body {
 /// Returns a body with the resets of what the value of `dot` includes, at the path of that value.
 fn included_at(body: &Body, dot: Dot) -> Option<Body> {
     let counter = body.holder(dot).register.get(dot)?.included.floors()?.clone();
-
-    let mut path = Path::new();
-    let mut here = body;
-    while let Some((name, below)) = here.map.key_of(dot).zip(here.map.holder(dot)) {
-        path.push(name.clone());
-        here = below;
-    }
-    Some(Body::of_path(path, Body { counter, ..Body::default() }))
+    Some(Body::of_path(body.path_of(dot), Body { counter, ..Body::default() }))
 }

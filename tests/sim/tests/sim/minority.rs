@@ -1,11 +1,13 @@
 //! Nodes without a majority take weak and sloppy writes, also after a restart. All times are
 //! virtual.
 
+use shoal_client::session::{Intent, Observed};
 use shoal_core::rules::Rule;
 use shoal_protocol::client::{DataRequest, Get, KeyspaceKind, KeyspaceSpec, Operate, QuorumMode};
 use shoal_protocol::conditional::Change;
+use shoal_protocol::document::{Document, merge_patch, whole_write};
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
-use shoal_protocol::object::{Conflict, Operation, Patch, Value, View};
+use shoal_protocol::object::{Conflict, Element, Operation, Patch, Value, View};
 use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::faults::Act::{self, Boot, Crash, Mount, Snapshot};
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
@@ -180,4 +182,83 @@ fn a_snapshot_that_has_written_alone_is_recognized_later_and_all_writes_count() 
     Rule::break_only(Some(Rule::ActorsAreNew));
     assert_eq!(history(), View::Counter(1));
     Rule::break_only(None);
+}
+
+#[test]
+fn a_number_or_array_that_reaches_no_replica_gets_no_edits_from_before_the_last_write() {
+    for conflict in [Conflict::Lww, Conflict::Siblings] {
+        let expected = r#"{"stock":49,"tags":["b","y"]}"#;
+        assert_eq!(after_unread_writes(conflict), [expected; 3]);
+
+        Rule::break_only(Some(Rule::UnreadValuesEndOldEdits));
+        assert_eq!(after_unread_writes(conflict), [r#"{"stock":46,"tags":["z","y"]}"#; 3]);
+        Rule::break_only(None);
+    }
+}
+
+/// Edits, writes and edits a document. Then writes it while its only replica is down: without a
+/// session, numbered, and bound by its client. Returns what the three keys show in the end.
+fn after_unread_writes(conflict: Conflict) -> Vec<String> {
+    let mut stage = Stage::new(3);
+    let spec = KeyspaceSpec {
+        class: ReplicationClass::new(1, 1, 1),
+        kind: KeyspaceKind::merging(conflict),
+        ..USUAL
+    };
+    let spec = spec.with_quorum(QuorumMode::Sloppy);
+    let app = stage.create_as("app", spec);
+
+    let field = |name: &str, edit| (vec![name.to_owned()], edit);
+    let sale = |by| field("stock", Operation::CounterAdd { by });
+    let tag = |text: &str| field("tags", Operation::SetAdd { element: Element::Text(text.into()) });
+    let untag = field("tags", Operation::SetRemove { element: Element::Text("b".into()) });
+    let history = [
+        whole_write(r#"{"stock":10,"tags":["a","b"]}"#).unwrap(),
+        Operation::Patch(Patch::new(vec![sale(-3), tag("z"), untag]).unwrap()),
+        whole_write(r#"{"stock":20,"tags":["a","z"]}"#).unwrap(),
+        Operation::Patch(Patch::new(vec![sale(-1), tag("y")]).unwrap()),
+    ];
+    for key in 0..12 {
+        for operation in &history {
+            stage.operate(0, app, key, operation.clone()).unwrap();
+        }
+    }
+
+    after(&mut stage, &[Crash(1), Crash(2)]);
+    let mut keys: Vec<u32> = (0..12).collect();
+    keys.retain(|key| stage.read_through(0, app, *key).is_err());
+    keys.truncate(3);
+    let fields = r#"{"stock":50,"tags":["b"]}"#;
+    let patch = merge_patch(fields).unwrap();
+    stage.operate(0, app, keys[0], whole_write(fields).unwrap()).unwrap();
+    let operate = Operate {
+        place: Stage::place(app, keys[1]),
+        operation: patch,
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+        is_lifetime_new: false,
+    };
+    let numbered = DataRequest::Numbered { operate: Box::new(operate), number: 1, is_exact: true };
+    stage.send(0, numbered).unwrap();
+    let intent = Intent {
+        place: &Stage::place(app, keys[2]),
+        spec: &spec,
+        operation: &whole_write(fields).unwrap(),
+        observed: &Observed::default(),
+        w: None,
+        quorum: None,
+        level: None,
+    };
+    stage.write_in_session(0, &intent).unwrap();
+
+    after(&mut stage, &[Boot(1), Boot(2)]);
+    stage.rest();
+    let latest = |key| {
+        let object = stage.read_through(0, app, key).unwrap();
+        assert!(!object.has_unread_values());
+        Document::of(&object.view(Conflict::Lww, WallTime(0))).unwrap().json
+    };
+    keys.into_iter().map(latest).collect()
 }

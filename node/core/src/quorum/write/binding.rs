@@ -322,8 +322,9 @@ impl Write {
                 &self.content.payload
             && !operation.has_removal()
         {
-            let (delta, author) =
+            let (mut delta, author) =
                 cx.hint_authors.bind(cx.cluster, &self.place, operation, observed.as_ref())?;
+            delta.note_as_unread();
             self.fallbacks.author = Some(Box::new(author));
             self.take_delta(&delta, delta.encode());
         }

@@ -34,7 +34,7 @@ impl Write {
         // Check all that can be checked without the stored object.
         let info = validate::keyspace(cluster, write.place.keyspace)?;
         check_contexts(&write.contexts)?;
-        let delta = validate::delta(cluster, session, &write)?;
+        let mut delta = validate::delta(cluster, session, &write)?;
         info.spec.check_delta(&delta)?;
         let has_value = delta.has_value();
         validate::time_known(cluster, info, || has_value.then(|| !delta.expiring().is_empty()))?;
@@ -46,8 +46,13 @@ impl Write {
         };
         // Only under last-write-wins can an older value hide the new one by its date.
         let must_win = (info.spec.conflict().is_lww() && has_value).then_some(write.must_win);
+        // A sloppy or weak write goes on if its client could read no replica.
+        let is_unread = !write.has_read
+            && write.contexts.is_empty()
+            && !write.is_restore
+            && info.spec.is_relaxed_write(write.w, write.quorum);
         let payload = Payload::Bound {
-            delta: write.delta,
+            delta: if is_unread && delta.note_as_unread() { delta.encode() } else { write.delta },
             optional_session: write.can_fall_back.then_some(session),
             must_win,
             has_read: write.has_read,
