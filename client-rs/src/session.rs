@@ -169,6 +169,7 @@ impl BoundOperation {
             has_read: self.has_read,
             level: self.level,
             document_end: self.document_end,
+            copy_check: None,
         }
     }
 }
@@ -382,6 +383,11 @@ impl Session {
     #[must_use]
     pub const fn last_dot(&self) -> u64 {
         self.last_dot
+    }
+
+    /// Lets the next dot follow `number`, if the session has not come that far.
+    pub fn skip_to(&mut self, number: u64) {
+        self.last_dot = self.last_dot.max(number);
     }
 
     /// Returns the place of each counter that the session has added to.

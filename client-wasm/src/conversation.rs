@@ -51,17 +51,17 @@ impl Conversation {
     /// Returns the first bytes to send.
     #[must_use]
     pub fn hello(
-        session: Option<(SessionGrant, SessionClaim)>,
+        (session, claim): (Option<SessionGrant>, SessionClaim),
         access_token: Option<String>,
     ) -> Bytes {
         let software = concat!("shoal-client-wasm/", env!("CARGO_PKG_VERSION")).to_owned();
         let hello = ClientHello {
             versions: PROTOCOL_VERSIONS,
-            session: session.map(|(grant, _)| grant),
+            session,
             access_token,
             software,
             features: Features::PROGRESS,
-            claim: session.map_or(SessionClaim::InUse, |(_, claim)| claim),
+            claim,
         };
         frame(FrameKind::Hello, RequestId(0), |out| codec::encode_to(&hello, out))
     }
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn a_page_asks_for_receipts_and_reads_on_after_them() {
         let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
-        frames.buffer().extend_from_slice(&Conversation::hello(None, None));
+        frames.buffer().extend_from_slice(&Conversation::hello((None, SessionClaim::InUse), None));
         let hello: ClientHello =
             codec::decode(&frames.next_frame().unwrap().unwrap().body).unwrap();
         assert!(hello.features.contains(Features::PROGRESS));

@@ -128,6 +128,12 @@ pub struct WriteId(pub u64);
 pub enum Input {
     /// The application writes. Response: `Effect::Resolved`.
     Write(LocalWrite),
+    /// A write waits in the host's store, or has waited there before the replica got it. A copy of
+    /// that store may have it, too.
+    Waited {
+        /// Whether an earlier page has made the write.
+        is_inherited: bool,
+    },
     /// A node sent a keyspace's settings, which writes need. An older keyspace of the same name was
     /// dropped.
     Keyspace(KeyspaceInfo),
@@ -370,6 +376,7 @@ impl Replica {
         match input {
             // From the application.
             Input::Write(write) => self.write(now, write, None, out),
+            Input::Waited { is_inherited } => self.on_waited(is_inherited),
             Input::Retry(id, write) => self.retry(now, id, write, out),
             Input::Discard(id) => self.discard(id),
             Input::Hold(collection, keep) => self.hold(now.wall, collection, keep, out),

@@ -100,6 +100,11 @@ impl Engine {
         self.act(|tab, now, out| tab.handle(now, Input::Tick, out))
     }
 
+    /// Reports a write that waits in the inbox, or has waited there; see `Input::Waited`.
+    pub fn waited(&mut self, is_inherited: bool) -> Array {
+        self.act(|tab, now, out| tab.handle(now, Input::Waited { is_inherited }, out))
+    }
+
     /// Returns the milliseconds until `tick` must be called; nothing if no call is needed.
     #[must_use]
     pub fn wait(&self) -> Option<f64> {

@@ -59,6 +59,14 @@ impl Session {
             || operation.additions().iter().all(|(path, _)| self.can_add_at(place, path))
     }
 
+    /// Lets the session add no more to the counters of an operation that was given up, but that a
+    /// copy of its bytes may yet bring to a replica. Its total would then hide later additions.
+    pub fn end_additions(&mut self, place: &Place, operation: &Operation) {
+        for (path, _) in operation.additions() {
+            self.totals.block(place, &path);
+        }
+    }
+
     fn can_add_at(&self, place: &Place, path: &Path) -> bool {
         let running = self.totals.of(place, path);
         let has_moved = running.region != 0 && running.region != self.region;

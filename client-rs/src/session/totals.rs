@@ -52,6 +52,13 @@ impl TotalsTable {
         }
     }
 
+    /// Lets this counter wait for ever, as for a patch whose outcome stays unknown.
+    pub(super) fn block(&mut self, place: &Place, path: &Path) {
+        if let Some(running) = self.0.get_mut(&(place.clone(), path.clone())) {
+            running.patch = Some(0);
+        }
+    }
+
     /// Notes that the patch `dot`, whose outcome was unknown, was sent again and stored.
     pub(super) fn release_all(&mut self, dot: u64) {
         for (_, running) in self.0.iter_mut() {

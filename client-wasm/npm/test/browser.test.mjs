@@ -72,6 +72,28 @@ test('a restored profile loses no new write, and repeats none that its original 
   assert.equal(await cluster.run(['counter', 'get', 'app/list/unsent']), '5');
 });
 
+test('a restored profile does not repeat a write that had waited for its keyspace', async () => {
+  await cluster.run(['keyspace', 'create', 'later', '--conflict', 'lww']);
+  const original = await device();
+  const first = await tab(original, cluster.url(0));
+  NODES.forEach(pull);
+  await until(first, () => shoal.status.state === 'online', false);
+  await first.evaluate(() => shoal.collection('later/list').counter('unsent').add(5));
+  await original.close();
+  NODES.forEach(plug);
+  const backup = `${original.directory}-backup`;
+  cpSync(original.directory, backup, { recursive: true, verbatimSymlinks: true });
+
+  const continued = await device(original.directory);
+  await (await tab(continued, cluster.url(0))).evaluate(() => shoal.synced());
+  await continued.close();
+  assert.equal(await cluster.run(['counter', 'get', 'later/list/unsent']), '5');
+
+  const restored = await tab(await device(backup), cluster.url(0));
+  await until(restored, () => shoal.outbox.rejected.map(({ code }) => code), ['uncertain']);
+  assert.equal(await cluster.run(['counter', 'get', 'later/list/unsent']), '5');
+});
+
 test('a write over a storage quota is kept and explained, lets a delete pass, and arrives when there is room', async () => {
   const page = await tab(await device(), cluster.url(0));
   await page.evaluate(async () => {

@@ -25,7 +25,7 @@ impl Replica {
         // This is also how the first session and a renewed one begin. Then it has no entries.
         if self.minter.grant() != Some(grant) {
             self.lose_session(out);
-            self.minter.adopt(grant);
+            self.minter.adopt(grant, self.outbox.time_of_loaded());
             self.journal.note(Record::Identity);
         }
         self.delivery.connected();

@@ -1,79 +1,55 @@
 //! Copies of the store: a browser's profile is restored from a backup, or cloned.
 //!
 //! New writes of a copy are safe, because each page binds them under a new session (`minting`). But
-//! a copy also has the entries that were open when it was made, and the original may have gone on
-//! with them. An entry that it has bound anew would count twice. One that it has taken back would
-//! bring a counter's total that is no longer true.
+//! a copy also has the entries that were open when it was made, and each of the two may send them.
 //!
-//! So an entry that was *loaded* from the store is sent only after a read of its key. A store with
-//! open entries gets its next session from the same family, so whatever the original has written
-//! since is under a related actor. If the key shows such a write, its loaded entries are given up
-//! as `Uncertain`. A bound entry that the original has merely delivered shows none, and is
-//! repeated.
+//! All sessions that can bind such an entry, in whichever copy, are of one *family*. So an entry
+//! that has had to wait, as for a connection or a quota, is sent with a `CopyCheck`, which lists
+//! the dots that this store has minted. If its key has other dots of the family, nodes refuse the
+//! entry, and it is given up as `Uncertain`. A bound entry that the other copy has merely delivered
+//! leaves no such dot, and counts once.
 //!
-//! A write without a session would leave no such trace. So an addition that is *late*, because it
-//! has waited through a reload or an outage, stays in its session even if its key is `crowded`.
+//! A write without a session would leave no dot of the family either. So an addition that is
+//! *late*, because it has waited through a reload or an outage, stays in its session even if its
+//! key is `crowded`.
 //!
-//! A patch that has outlasted its connection waits for the same read, because its document may have
-//! been deleted since it was checked (`documents`).
-//!
-//! Limit: an entry that was not bound counts twice if the read cannot show the original's write.
-//! That write is then not acknowledged yet, or was purged. Or the copy was made just before a
-//! connected page sent it without a session, or while the page waited for its first welcome.
+//! Source: docs/design/browser.md#older-copies-of-the-store.
+//! Limit: a key that keeps no trace of the other copy's session cannot refuse the entry.
 
-use std::time::Duration;
-
-use shoal_protocol::address::Place;
-use shoal_protocol::client::Got;
-use shoal_protocol::error::RequestError;
-use shoal_protocol::object::Object;
+use shoal_protocol::client::CopyCheck;
 use shoal_protocol::time::Now;
 
-use super::outbox::Entry;
+use super::journal::Record;
 use super::{Effect, EntryId, Failure, Replica};
 
 impl Replica {
-    /// Handles the response to the read of an unchecked entry.
-    pub(super) fn check_for_copy(
-        &mut self,
-        now: Now,
-        id: EntryId,
-        got: &Got,
-        out: &mut Vec<Effect>,
-    ) {
-        let Some(place) = self.outbox.entry(id).map(|entry| entry.place.clone()) else { return };
-        let Ok(context) = Object::context_in(&got.object) else {
-            return self.delivery.pause(now.instant, id, Duration::ZERO);
-        };
-        let has_writes_of_copy = self.minter.has_writes_of_copy(&context);
-        for open in self.outbox.unchecked_at(&place) {
-            if has_writes_of_copy && self.outbox.is_loaded(open) {
-                self.give_up(open, Failure::Uncertain, out);
-            } else if self.has_checked_document(open) && self.has_lost_document(now, open, got) {
-                self.refused(open, RequestError::NoDocument, out);
-            }
+    /// Returns the check for an entry that another copy of the store may have sent.
+    pub(super) fn copy_check(&self, id: EntryId) -> Option<Box<CopyCheck>> {
+        // The usual entry is stored before a copy of it could be opened.
+        let is_loaded = self.outbox.is_loaded(id);
+        if !is_loaded && !self.outbox.is_late(id) && self.delivery.is_prompt(id) {
+            return None;
         }
 
-        // The write of a document needs a read of its own, for which this one serves.
-        let needs_read =
-            self.outbox.is_unchecked(id) && self.outbox.entry(id).is_some_and(Entry::needs_read);
-        self.release_loaded(&place);
-        if needs_read {
-            self.on_read(now, id, got, out);
-        }
+        // This page may be a copy itself. What its original has written says nothing of the entries
+        // that were made here. Only a copy of this page has them, and its dots follow their time.
+        let after = if is_loaded { 0 } else { self.outbox.own_entries_since() };
+        Some(Box::new(CopyCheck { minted: self.minter.minted_in_family(), after }))
     }
 
-    /// Lets a loaded entry go on without its read, if that has failed where the write may succeed.
-    /// Returns whether it did.
-    pub(super) fn skip_check(&mut self, id: EntryId, error: &RequestError) -> bool {
-        let Some(place) = self.outbox.entry(id).map(|entry| entry.place.clone()) else {
-            return false;
-        };
-        let is_skipped = self.may_succeed_without_read(id, error);
-        if is_skipped {
-            self.release_loaded(&place);
+    /// Handles a write that has waited in the host's store; see `Input::Waited`.
+    pub(super) fn on_waited(&mut self, is_inherited: bool) {
+        self.outbox.treat_as_loaded();
+        if is_inherited {
+            self.minter.keep_family();
         }
-        is_skipped
+        self.journal.note(Record::Identity);
+    }
+
+    /// Gives up an entry that a copy of the store may have sent.
+    pub(super) fn give_up_to_copy(&mut self, id: EntryId, out: &mut Vec<Effect>) {
+        self.close(id);
+        self.give_up(id, Failure::Uncertain, out);
     }
 
     /// Returns whether an entry is a late addition, which a crowded key must take in its session.
@@ -90,22 +66,9 @@ impl Replica {
     /// has made it may send it without one, because all others may be copies.
     pub(super) fn over_session_limit(&mut self, now: Now, id: EntryId, out: &mut Vec<Effect>) {
         if self.outbox.is_loaded(id) {
-            self.close(id);
-            self.give_up(id, Failure::Uncertain, out);
+            self.give_up_to_copy(id, out);
         } else {
             self.crowded_out(now.instant, id);
-        }
-    }
-
-    /// Lets the loaded entries of a key be bound and sent.
-    fn release_loaded(&mut self, place: &Place) {
-        for id in self.outbox.unchecked_at(place) {
-            self.delivery.withdraw(id);
-            self.outbox.checked(id);
-            let is_first = self.outbox.first_sessionless(place) == Some(id);
-            if is_first || self.outbox.entry(id).is_some_and(|entry| entry.is_bound()) {
-                self.delivery.mark_ready(id);
-            }
         }
     }
 }

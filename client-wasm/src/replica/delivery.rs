@@ -122,6 +122,12 @@ impl Delivery {
         self.marks.online.contains(&id)
     }
 
+    /// Returns whether an entry was written during this connection, and has waited neither for a
+    /// quota nor for its replicas.
+    pub(super) fn is_prompt(&self, id: EntryId) -> bool {
+        self.is_written_online(id) && !self.stalled.all.contains(&id)
+    }
+
     /// Stops demanding that an entry wins under last-write-wins; its timestamp decides from now on.
     /// Returns whether that is a change.
     pub(super) fn treat_as_offline(&mut self, id: EntryId) -> bool {

@@ -9,6 +9,9 @@
 //! edit from last week does not undo one from today. If the replica has no copy of the key, a write
 //! that was made during this connection replaces all that the read shows.
 //!
+//! A patch that has outlasted its connection is *unchecked*: it waits for another read, because its
+//! document may have been deleted since the first one.
+//!
 //! Invariants:
 //! - An entry that may have been stored is never bound again, because it would count twice.
 //! - No entry is bound behind the write of a document, so binding that one again keeps the order.
@@ -129,8 +132,33 @@ impl Replica {
         })
     }
 
+    /// Handles the response to the read of an unchecked entry.
+    pub(super) fn recheck_document(
+        &mut self,
+        now: Now,
+        id: EntryId,
+        got: &Got,
+        out: &mut Vec<Effect>,
+    ) {
+        if self.has_lost_document(now, id, got) {
+            self.refused(id, RequestError::NoDocument, out);
+        } else {
+            self.release_unchecked(id);
+        }
+    }
+
+    /// Lets an unchecked entry be bound and sent.
+    pub(super) fn release_unchecked(&mut self, id: EntryId) {
+        self.delivery.withdraw(id);
+        self.outbox.checked(id);
+        let Some(entry) = self.outbox.entry(id) else { return };
+        if entry.is_bound() || self.outbox.first_sessionless(&entry.place) == Some(id) {
+            self.delivery.mark_ready(id);
+        }
+    }
+
     /// Returns whether a later read shows that this document is gone, and lacks the entry's write.
-    pub(super) fn has_lost_document(&self, now: Now, id: EntryId, got: &Got) -> bool {
+    fn has_lost_document(&self, now: Now, id: EntryId, got: &Got) -> bool {
         let Some(entry) = self.outbox.entry(id) else { return false };
         let Ok(found) = Object::decode_shared(&got.object) else { return false };
         let is_stored = entry.dot().is_some_and(|dot| found.context().covers(dot));

@@ -5,6 +5,9 @@
 //! can tell. So a session mints only in the page that has got it. The store keeps its name and its
 //! last dot, by which `copies` tells this replica's writes from those of a copy.
 //!
+//! The store also keeps the secret number that names the *family* of its sessions. A page that
+//! finds no unsent write begins a new family, so clones are related only while they share writes.
+//!
 //! The price is one more actor in a key for each loaded page that writes to it.
 
 use serde::{Deserialize, Serialize};
@@ -12,7 +15,7 @@ use shoal_client::session::{
     BindError, BoundOperation, Intent, Observed, Session, StoredSession, Verdict,
 };
 use shoal_protocol::causality::{Context, Dot};
-use shoal_protocol::client::{KeyspaceSpec, SessionClaim, SessionGrant};
+use shoal_protocol::client::{CopyCheck, KeyspaceSpec, SessionClaim, SessionGrant};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::Operation;
 use shoal_protocol::time::{Hlc, WallTime};
@@ -35,6 +38,8 @@ pub(super) struct StoredIdentity {
     /// The latest one comes last.
     #[serde(default)]
     sessions: Vec<PastSession>,
+    #[serde(default)]
+    family: Option<u64>,
 }
 
 /// A session that mints no more.
@@ -42,12 +47,8 @@ pub(super) struct StoredIdentity {
 struct PastSession {
     grant: SessionGrant,
     last_dot: u64,
-}
-
-impl PastSession {
-    const fn of(session: &Session) -> Self {
-        Self { grant: session.grant(), last_dot: session.last_dot() }
-    }
+    #[serde(default)]
+    family: u64,
 }
 
 /// The sessions, and the correction of the browser's clock.
@@ -58,29 +59,57 @@ pub(super) struct Minter {
     pub(super) region: String,
     /// Whether the session has refused to bind an operation that a new session could bind.
     needs_renewal: bool,
-    /// The family of the store's last session, the last one that has written, and those since the
-    /// store was loaded. The latest one comes last.
+    /// The sessions of the family that have written, the last one that has written, and the last
+    /// one. The latest one comes last.
     past: Vec<PastSession>,
-    /// The store's last session when it was loaded.
-    loaded: Option<Actor>,
+    /// The family of the present session, and of the next ones.
+    family: u64,
+    /// The family of the store when it was loaded.
+    loaded_family: u64,
+    /// The random number of this page.
+    seed: u64,
     /// The time of the last node that was connected, minus that of the browser's clock.
     correction_ms: i64,
 }
 
 impl Minter {
-    /// Continues with a store, without a session.
-    pub(super) fn load(stored: StoredIdentity) -> Self {
+    /// Continues with a store, without a session. `seed` is random.
+    pub(super) fn load(stored: StoredIdentity, seed: u64, has_open_entries: bool) -> Self {
         let mut past = stored.sessions;
+        let mut loaded_family = stored.family.unwrap_or(seed);
         if let Some(whole) = stored.whole_session {
-            past.push(PastSession { grant: whole.grant(), last_dot: whole.last_dot() });
+            // Format 10 has no family, and all its copies must choose the same one.
+            let grant = whole.grant();
+            loaded_family = grant.actor.0;
+            past.push(PastSession { grant, last_dot: whole.last_dot(), family: loaded_family });
         }
-        let loaded = past.last().map(|last| last.grant.actor);
+
+        let last = past.last().copied();
         let last_writer = past.iter().rfind(|one| one.last_dot > 0).copied();
         past.retain(|one| {
-            Some(*one) == last_writer
-                || loaded.is_some_and(|last| last.is_related_to(one.grant.actor))
+            one.last_dot > 0 && one.family == loaded_family
+                || [last, last_writer].contains(&Some(*one))
         });
-        Self { past, loaded, correction_ms: stored.correction_ms, ..Self::default() }
+        past.drain(..past.len().saturating_sub(CopyCheck::SESSIONS_MAX));
+
+        let family = if has_open_entries { loaded_family } else { seed };
+        let correction_ms = stored.correction_ms;
+        Self { past, family, loaded_family, seed, correction_ms, ..Self::default() }
+    }
+
+    /// Stays in the family of the loaded store, which has unsent writes outside of its outbox.
+    pub(super) fn keep_family(&mut self) {
+        self.needs_renewal |= self.session.is_some() && self.family != self.loaded_family;
+        self.family = self.loaded_family;
+    }
+
+    /// Begins a new family if the present one could soon have more sessions than a `CopyCheck`
+    /// lists, as when each page leaves an unsent write. Call it only without open entries.
+    pub(super) fn end_large_family(&mut self) {
+        if self.minted_in_family().len() >= CopyCheck::SESSIONS_MAX / 2 {
+            self.drop_session();
+            self.family = self.family.wrapping_add(self.seed);
+        }
     }
 
     pub(super) fn stored(&self, last_entry: EntryId) -> StoredIdentity {
@@ -88,12 +117,20 @@ impl Minter {
             correction_ms: self.correction_ms,
             last_entry,
             sessions: self.sessions().collect(),
+            family: Some(self.family),
             ..StoredIdentity::default()
         }
     }
 
+    /// Returns the present session as far as it has come.
+    fn present(&self) -> Option<PastSession> {
+        let session = self.session.as_ref()?;
+        let last_dot = session.last_dot();
+        Some(PastSession { grant: session.grant(), last_dot, family: self.family })
+    }
+
     fn sessions(&self) -> impl Iterator<Item = PastSession> {
-        self.past.iter().copied().chain(self.session.as_ref().map(PastSession::of))
+        self.past.iter().copied().chain(self.present())
     }
 
     /// Returns the time of the cluster when the browser's clock shows `wall`.
@@ -128,39 +165,36 @@ impl Minter {
         self.session.as_ref().is_some_and(|session| !session.is_over(wall))
     }
 
-    /// Returns what asks a node for the next session; `None` for a hello without one.
+    /// Returns what asks a node for the next session.
     pub(super) fn claim_next(
         &self,
         wall: WallTime,
         has_open_entries: bool,
-    ) -> Option<(SessionGrant, SessionClaim)> {
-        let last = self.sessions().last()?.grant;
-        let family = self.sessions().filter(|one| one.grant.actor.is_related_to(last.actor));
-        if has_open_entries && family.count() < FAMILY_MAX {
-            return Some((last, SessionClaim::Succeed));
-        }
+    ) -> (Option<SessionGrant>, SessionClaim) {
         // A user whose login is gone must be asked for it, and not go on as an anonymous one.
-        (has_open_entries || wall < last.expires_at()).then_some((last, SessionClaim::Replace))
+        let last = self.sessions().last().map(|last| last.grant);
+        let last = last.filter(|last| has_open_entries || wall < last.expires_at());
+        (last, SessionClaim::New(self.family))
     }
 
-    /// Starts to use a new session. Half of a successor's id is given, so it can equal an earlier
-    /// one by chance. It is not used then, and the first write asks for another one.
-    pub(super) fn adopt(&mut self, grant: SessionGrant) {
+    /// Starts to use a new session, whose dots follow `last_dot`. Half of its id is given, so it
+    /// can equal an earlier one by chance. It is not used then, and the first write asks again.
+    pub(super) fn adopt(&mut self, grant: SessionGrant, last_dot: u64) {
         if self.sessions().all(|one| one.grant.actor != grant.actor) {
-            self.session = Some(Session::new(grant));
+            self.session.insert(Session::new(grant)).skip_to(last_dot);
         }
     }
 
     /// Gives up the session.
     pub(super) fn drop_session(&mut self) {
-        self.past.extend(self.session.take().as_ref().map(PastSession::of));
+        self.past.extend(self.present());
+        self.session = None;
         self.needs_renewal = false;
     }
 
     /// Forgets the past sessions, because they are of another cluster or another user.
     pub(super) fn forget_past(&mut self) {
         self.past.clear();
-        self.loaded = None;
     }
 
     /// Returns the dots of `context` that this replica knows to have minted.
@@ -176,13 +210,15 @@ impl Minter {
         self.sessions().find(|one| one.grant.actor == actor).map_or(0, |one| one.last_dot)
     }
 
-    /// Returns whether `context` has dots of the loaded store's family that this replica has not
-    /// minted.
-    pub(super) fn has_writes_of_copy(&self, context: &Context) -> bool {
-        let Some(loaded) = self.loaded else { return false };
-        context
-            .ranges()
-            .any(|(actor, _, last)| actor.is_related_to(loaded) && last > self.last_dot_of(actor))
+    /// Returns the last dot of each session of the family. No copy has the present session, and its
+    /// later writes can overtake an earlier one, so all its dots count as minted.
+    pub(super) fn minted_in_family(&self) -> Vec<Dot> {
+        let mut minted = Vec::new();
+        for one in self.sessions().filter(|one| one.family == self.family) {
+            let n = if Some(one.grant) == self.grant() { u64::MAX } else { one.last_dot };
+            minted.push(Dot { actor: one.grant.actor, n });
+        }
+        minted
     }
 
     /// Binds an entry. `before` is the joint effect of the earlier entries on its place.
@@ -265,7 +301,3 @@ fn plausible(hlc: Hlc, wall: WallTime) -> Hlc {
 /// nodes differ by less. With a smaller value, each change of the node would change the correction.
 /// With a larger one, a write could count as older than an edit that came before it.
 const TOLERATED_MS: u64 = 20;
-/// Most sessions of one family, each of which is stored with every commit that binds. A family ends
-/// earlier when the store is loaded without open entries. At this limit, `copies` cannot recognize
-/// the writes of the next session.
-const FAMILY_MAX: usize = 64;

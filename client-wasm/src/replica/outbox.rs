@@ -45,12 +45,14 @@ pub(super) struct Outbox {
     due: SortedSet<EntryId>,
     /// The entries at `Stage::Failed`.
     failed: SortedSet<EntryId>,
-    /// The entries of an earlier page or connection whose key was not read since (`copies`).
+    /// The patches of an earlier connection whose key was not read since (`documents`).
     unchecked: SortedSet<EntryId>,
     /// The greatest id that an earlier page has used.
     last_loaded: EntryId,
     /// The entries up to this id have waited through a reload or an outage (`copies`).
     last_late: EntryId,
+    /// The least timestamp of this page's entries since the outbox last had no open one.
+    own_since: Option<Hlc>,
     /// The encoded size of all entries.
     bytes_count: usize,
     /// The greatest id that was used.
@@ -104,6 +106,7 @@ impl Outbox {
         let (id, entry) = if let Some(id) = last_waiting
             && !is_reading(id)
             && !self.is_unchecked(id)
+            && !self.is_loaded(id)
             && let Some(both) = self.combine(id, &entry)
         {
             (id, both)
@@ -121,6 +124,10 @@ impl Outbox {
             return Err(WriteError::OutboxFull { limit: "bytes", max: OUTBOX_BYTES_MAX });
         }
 
+        if self.queues.is_empty() {
+            self.own_since = None;
+        }
+        self.own_since = Some(self.own_since.map_or(entry.hlc, |since| since.min(entry.hlc)));
         self.bytes_count = bytes_count;
         self.last = self.last.max(id);
         self.waiting.insert(id);
@@ -308,9 +315,6 @@ impl Outbox {
             if matches!(entry.stage, Stage::Waiting) {
                 outbox.waiting.insert(id);
             }
-            if matches!(entry.stage, Stage::Waiting | Stage::Bound(_)) {
-                outbox.unchecked.insert(id);
-            }
             outbox.entries.insert(id, entry);
         }
         outbox.refresh_all();
@@ -443,6 +447,28 @@ impl Outbox {
         id <= self.last_loaded
     }
 
+    /// Lets all present entries count as loaded.
+    pub(super) const fn treat_as_loaded(&mut self) {
+        self.last_loaded = self.last;
+    }
+
+    /// Returns the time of the latest loaded entry, in seconds; 0 if there is none. The dots of a
+    /// session begin after this number, and so tell which entries it can have bound.
+    pub(super) fn time_of_loaded(&self) -> u64 {
+        let mut latest = Hlc::default();
+        for (id, entry) in self.iter() {
+            if self.is_loaded(id) && entry.failure().is_none() {
+                latest = latest.max(entry.hlc);
+            }
+        }
+        latest.wall().0 / 1000
+    }
+
+    /// Returns the least `time_of_loaded` of a copy that has an open entry of this page.
+    pub(super) fn own_entries_since(&self) -> u64 {
+        self.own_since.unwrap_or_default().wall().0 / 1000
+    }
+
     pub(super) fn is_late(&self, id: EntryId) -> bool {
         id <= self.last_late
     }
@@ -451,13 +477,7 @@ impl Outbox {
         self.unchecked.contains(&id)
     }
 
-    /// Returns the entries of a place that wait for the read of `copies`.
-    pub(super) fn unchecked_at(&self, place: &Place) -> Vec<EntryId> {
-        let open = self.queues.get(place).into_iter().flat_map(|queue| queue.open.iter().copied());
-        open.filter(|id| self.is_unchecked(*id)).collect()
-    }
-
-    /// Lets these entries wait for the read of `copies`.
+    /// Lets these entries wait for a second read of their document.
     pub(super) fn uncheck(&mut self, ids: Vec<EntryId>) {
         self.unchecked.extend(ids);
     }

@@ -232,10 +232,10 @@ impl Replica {
     /// Returns the session to present to a node, and what for. An expired session is still in use
     /// while its bound writes are not acknowledged.
     #[must_use]
-    pub fn session(&self, wall: WallTime) -> Option<(SessionGrant, SessionClaim)> {
+    pub fn session(&self, wall: WallTime) -> (Option<SessionGrant>, SessionClaim) {
         match self.minter.grant() {
             Some(grant) if self.minter.may_bind(wall) || self.has_bound_entries() => {
-                Some((grant, SessionClaim::InUse))
+                (Some(grant), SessionClaim::InUse)
             }
             Some(_) | None => self.minter.claim_next(wall, self.outbox.open_count() > 0),
         }

@@ -5,6 +5,7 @@
 //! | acknowledged | It leaves the outbox, and its delta joins the held rows. |
 //! | an error that may pass | It is sent again after a pause, without a limit on the attempts. |
 //! | an error that another form avoids | See `documents` and `crowded`. |
+//! | a copy of the store may have sent it | It is given up as `Uncertain` (`copies`). |
 //! | any other error | It is given up, and kept for the application. |
 
 use std::time::Duration;
@@ -34,7 +35,7 @@ impl Replica {
         match response {
             Ok(ClientResponse::Written(written)) => self.acked(id, &written, out),
             Ok(ClientResponse::Got(got)) if self.outbox.is_unchecked(id) => {
-                self.check_for_copy(now, id, &got, out)
+                self.recheck_document(now, id, &got, out)
             }
             Ok(ClientResponse::Got(got)) if self.is_reading_to_freeze(id) => {
                 self.freeze_after_read(now.wall, id, Some(got), out)
@@ -88,6 +89,9 @@ impl Replica {
             self.outbox.refresh(&place);
         }
         self.advance_queue(&dequeued);
+        if self.outbox.open_count() == 0 {
+            self.minter.end_large_family();
+        }
 
         for write in dequeued.writes {
             let outcome = if is_bound { Outcome::Acked } else { Outcome::AckedAtLeastOnce };
@@ -116,8 +120,11 @@ impl Replica {
         if matches!(error, RequestError::SessionExpired | RequestError::ForeignSession) {
             return self.on_session_error(now, id, out);
         }
-        if self.outbox.is_unchecked(id) && self.skip_check(id, &error) {
-            return;
+        if matches!(error, RequestError::WrittenByCopy) {
+            return self.give_up_to_copy(id, out);
+        }
+        if self.outbox.is_unchecked(id) && self.may_succeed_without_read(id, &error) {
+            return self.release_unchecked(id);
         }
         if self.is_reading_to_freeze(id) && self.may_succeed_without_read(id, &error) {
             return self.freeze_after_read(now.wall, id, None, out);
@@ -246,6 +253,7 @@ impl Replica {
         // only what a node has acknowledged.
         if is_unstored && let Some(later) = self.outbox.replacement_of(id) {
             self.close(id);
+            self.end_additions(id);
             self.delivery.forget(id);
             let dequeued = self.outbox.absorb(id, later);
             self.journal.note(Record::Entry(later));
@@ -280,10 +288,19 @@ impl Replica {
         self.minter.verdict(dot, verdict)
     }
 
+    /// Lets the session add no more to the counters of an entry that leaves without an ack. A copy
+    /// of the store may yet deliver its bytes, or may have delivered its addition.
+    fn end_additions(&mut self, id: EntryId) {
+        if let Some((session, entry)) = self.minter.session.as_mut().zip(self.outbox.entry(id)) {
+            session.end_additions(&entry.place, &entry.operation);
+        }
+    }
+
     /// Gives a write up: the page no longer shows it, and the outbox keeps it for the application.
     pub(super) fn give_up(&mut self, id: EntryId, failure: Failure, out: &mut Vec<Effect>) {
         let Some(entry) = self.outbox.entry(id) else { return };
         out.push(Effect::Changed(entry.place.clone()));
+        self.end_additions(id);
         self.delivery.forget(id);
         self.journal.note(Record::Entry(id));
         let dequeued = self.outbox.fail(id, failure.clone());

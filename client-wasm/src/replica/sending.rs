@@ -147,8 +147,8 @@ impl Replica {
         while let Some((request, id)) = self.delivery.next() {
             let Some(entry) = self.outbox.entry(id) else { continue };
 
-            // A loaded entry waits for a read of its key. So may the write of a document, and one
-            // without a session. That read can become needless between two of its attempts.
+            // The write of a document may wait for a read of its key, and so may one without a
+            // session. That read can become needless between two of its attempts.
             let is_read = self.outbox.is_unchecked(id)
                 || (entry.needs_read() && !entry.is_bound())
                 || self.lacks_state_to_freeze(id, entry);
@@ -182,7 +182,8 @@ impl Replica {
             let body = if let Some(bound) = entry.bound() {
                 let can_fall_back = !self.stays_in_session(id);
                 let must_win = is_written_online;
-                DataRequest::Write(Write { can_fall_back, must_win, ..bound.request() })
+                let copy_check = self.copy_check(id);
+                DataRequest::Write(Write { can_fall_back, must_win, copy_check, ..bound.request() })
             } else {
                 let operate = crowded::request(entry, is_written_online);
                 self.freeze(&operate.place);

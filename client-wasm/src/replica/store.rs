@@ -71,7 +71,7 @@ impl Replica {
         }
 
         let outbox = Outbox::load(entries, identity.last_entry);
-        let minter = Minter::load(identity);
+        let minter = Minter::load(identity, seed, outbox.open_count() > 0);
         let delivery = resume_delivery(&outbox, seed);
 
         // The tab that led before may have closed before it reported these failures.

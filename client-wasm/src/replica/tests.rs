@@ -178,7 +178,7 @@ fn a_write_to_a_collection_that_is_not_held_replaces_nothing() {
     browser.write(&there, replace("2"));
     browser.settle(&mut server);
     other.settle(&mut server);
-    assert_eq!(other.view(&there), Ok(register(&["1", "2"])));
+    assert_eq!(other.view(&there), Ok(register(&["2", "1"])));
 }
 
 #[test]

@@ -59,6 +59,10 @@ impl Replica {
             Ok(entry) => {
                 self.delivery.written(entry);
                 self.journal.note(Record::Entry(entry));
+                // A copy that has the entry must also have the family of its sessions.
+                if self.outbox.open_count() == 1 {
+                    self.journal.note(Record::Identity);
+                }
                 self.journal.next.outcomes.push((id, Outcome::Durable));
                 out.push(Effect::Changed(place));
                 if let Some(retried) = retried {

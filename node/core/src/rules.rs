@@ -132,9 +132,13 @@ pub enum Rule {
     TicketsAreRedeemedOnce,
     /// Only the process that has issued a ticket redeems it.
     TicketsNameTheirProcess,
-    /// The successor of a session is of its family, by which the copies of a browser's store
+    /// The sessions of a browser's store are of one family, by which the copies of that store
     /// recognize each other's writes.
     SuccessorsAreRelated,
+    /// A write that a copy of its client may have made is checked against a quorum read.
+    CopyChecksRead,
+    /// All coordinators let the same replica validate such a write.
+    CopiesShareValidator,
     /// Until its data directory is confirmed, a node serves only relaxed requests.
     StrictNeedsConfirmation,
     /// If a majority of a partition's replicas has lost its votes, no layout names the new stores

@@ -336,6 +336,10 @@ pub enum RequestError {
         /// For a read, the object that shows the key as absent.
         without_value: Option<Bytes>,
     },
+    /// The key has a write from a copy of the client's store, which may be this very write. Only a
+    /// `Write` with a `copy_check` gets this response. This attempt changed nothing.
+    #[error("a copy of this client may have made the write")]
+    WrittenByCopy,
 }
 
 /// Decodes a node's response to a client. If the response has a variant that only newer versions
@@ -430,7 +434,7 @@ impl RequestError {
             Self::Group(refusal) => refusal.code(),
             Self::NumberTooEarly { .. } => "number_too_early",
             Self::NumberReused { .. } => "number_reused",
-            Self::Conflict => "conflict",
+            Self::Conflict | Self::WrittenByCopy => "conflict",
             Self::IdempotencyKeyReused => "idempotency_key_reused",
         }
     }

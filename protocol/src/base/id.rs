@@ -221,14 +221,14 @@ impl Actor {
         Self(Self::SESSION | ((expiry_day as u64 & 0x7fff) << 48) | (random & 0xffff_ffff_ffff))
     }
 
-    /// Creates a session like `session`, but in the family of this one.
+    /// Creates a session like `session`, in the family that the random bits of `family` name.
     #[must_use]
-    pub const fn successor(self, expiry_day: u16, random: u64) -> Self {
-        Self::session(expiry_day, self.0 & Self::FAMILY | random & !Self::FAMILY)
+    pub const fn in_family(expiry_day: u16, family: u64, random: u64) -> Self {
+        Self::session(expiry_day, family & Self::FAMILY | random & !Self::FAMILY)
     }
 
-    /// Returns whether two actors are sessions of one *family*: successors of a common session. One
-    /// in 16 million pairs of other sessions looks so by chance.
+    /// Returns whether two actors are sessions of one *family*, as those of a browser's store are.
+    /// One in 16 million pairs of other sessions looks so by chance.
     #[must_use]
     pub const fn is_related_to(self, other: Self) -> bool {
         self.is_session() && other.is_session() && (self.0 ^ other.0) & Self::FAMILY == 0

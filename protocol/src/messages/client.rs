@@ -37,7 +37,7 @@ use crate::region::{Area, Level};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::Changes;
 
-pub use claim::{SessionClaim, SessionTicket};
+pub use claim::{CopyCheck, SessionClaim, SessionTicket};
 pub use fallback::Fallback;
 pub use lifetimes::row_end;
 pub use load::{LoadPage, LoadRow};
@@ -190,6 +190,10 @@ pub struct Write {
     /// ends later, the node also prolongs the fields that have been added since.
     #[serde(default)]
     pub document_end: Option<WallTime>,
+    /// Set if a copy of the client's store may have made the same write. The key then refuses it
+    /// with `WrittenByCopy`.
+    #[serde(default)]
+    pub copy_check: Option<Box<CopyCheck>>,
 }
 
 /// An operation without a session, which a replica must mint.

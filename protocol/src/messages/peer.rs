@@ -177,6 +177,8 @@ pub enum ReplicaRequest {
         /// Whether the write may give its type to a key that this replica lacks. Otherwise the
         /// replica refuses a counter, a set or a flag there with `Absent`.
         may_create: bool,
+        /// As in `client::Write`.
+        copy_check: Option<Box<crate::client::CopyCheck>>,
     },
     /// Mint an operation under an actor of the receiver's process. Response: `Minted` once it is
     /// synced, or `Refused`. It must not be repeated, so only the node's own coordinator sends it.

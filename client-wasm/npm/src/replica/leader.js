@@ -135,7 +135,10 @@ export class Leader {
       post: (record, key) => store.post(record, key, term.number),
       lookUp: (requestId, name) => this.#ask(requestId, 'lookUp', [name]),
       hold: (keyspace, name) => this.#hold(keyspace, name),
-      take: (key, write) => this.#take(key, { write }),
+      take: (key, write) => {
+        this.#take(key, { write });
+        this.#perform(engine.waited(false));
+      },
       resolved: (...about) => {
         this.#report();
         this.resolved(...about);
@@ -370,6 +373,11 @@ export class Leader {
       if (ids.has(record.write.id)) this.#parking.set(key);
       else this.#take(key, record);
       ids.add(record.write.id);
+
+      // A copy of the profile may have a write of an earlier page, or get one that stays parked.
+      const isInherited = !!this.#early && record.tab !== this.#term.tab;
+      const hasWaited = isInherited || this.#parking.lacks(record.write.keyspace);
+      if (hasWaited && !record.failure) this.#perform(this.#engine.waited(isInherited));
     }
 
     inbox.isReading = false;

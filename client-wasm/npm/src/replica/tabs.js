@@ -138,7 +138,7 @@ export class Tabs {
   // Resolves to true if the write has failed.
   async #toInbox(write) {
     try {
-      await (this.#posting = this.#store.post({ write }));
+      await (this.#posting = this.#store.post({ write, tab: this.tab }));
     } catch ({ code, message }) {
       this.#fail(write, message, code);
       // The write may be in the inbox all the same.

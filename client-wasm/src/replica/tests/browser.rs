@@ -1,6 +1,7 @@
 //! A simulated browser, the host of a replica: it has a database with its history,
 //! a connection, subscriptions, and the outcomes that the application got.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
@@ -36,7 +37,7 @@ struct Watch {
 
 impl Browser {
     pub(super) fn new(now: Now) -> Self {
-        let replica = Replica::load(Vec::new(), 1).unwrap();
+        let replica = Replica::load(Vec::new(), next_seed()).unwrap();
         Self {
             replica,
             now,
@@ -182,13 +183,15 @@ impl Browser {
             key: key.clone(),
             value: Some(value.clone()),
         });
-        self.replica = Replica::load(records.collect(), 1).unwrap();
+        self.replica = Replica::load(records.collect(), next_seed()).unwrap();
     }
 
     /// Opens a copy of the browser's profile.
     pub(super) fn copy(&self) -> Self {
         let history = self.history.clone();
         let mut copy = Self { history, last_write: self.last_write, ..Self::new(self.now) };
+        // Copying a profile takes time.
+        copy.now.wall.0 += 10_000;
         copy.restart(false, 0);
         copy
     }
@@ -236,6 +239,13 @@ impl Browser {
             .read(place)
             .map(|reading| reading.object.view(Conflict::Siblings, self.now.wall))
     }
+}
+
+/// Returns another seed for each page of a test, so that each begins a family of its own.
+fn next_seed() -> u64 {
+    thread_local!(static LAST: Cell<u64> = const { Cell::new(0) });
+    LAST.set(LAST.get() + 1);
+    LAST.get()
 }
 
 impl Watch {

@@ -36,7 +36,7 @@ fn a_clone_and_its_original_lose_nothing_although_neither_sees_the_other() {
 
 #[test]
 fn a_waiting_write_that_the_original_has_delivered_is_uncertain_in_the_copy() {
-    for reloads_count in 0..3 {
+    for reloads_count in [0, 1, 2, 100] {
         let (mut server, mut original) = pair();
         original.settle(&mut server);
         original.disconnect();
@@ -142,22 +142,111 @@ fn a_loaded_write_that_cannot_be_delivered_holds_up_no_other_key() {
     assert_eq!(browser.replica.pending_count(), 1);
 }
 
-#[test]
-fn a_loaded_write_is_sent_by_a_user_who_may_not_read_its_key() {
-    let (mut server, mut browser) = pair();
-    browser.settle(&mut server);
-    browser.disconnect();
-    browser.write(&note(), add(1));
-    browser.restart(true, 0);
-    browser.connect(&mut server);
-    let Some((request, DataRequest::Get(_))) = browser.flying.pop_front() else {
-        panic!("no read")
-    };
-    let response = Err(RequestError::Forbidden { grant: "read:app".into() });
-    browser.give(Input::Response { request, response });
+/// Returns a browser that has added 5 without a connection, and a copy of its profile.
+fn with_unsent_addition() -> (Server, Browser, Browser) {
+    let (mut server, mut original) = pair();
+    original.settle(&mut server);
+    original.disconnect();
+    original.write(&note(), add(5));
+    original.settle_store();
+    let copy = original.copy();
+    (server, original, copy)
+}
 
-    browser.settle(&mut server);
-    assert_eq!(on_server(&server, &note()), View::Counter(1));
+#[test]
+fn a_waiting_write_that_a_clone_has_delivered_is_uncertain_in_the_page_that_has_stayed_open() {
+    let (mut server, mut original, mut clone) = with_unsent_addition();
+    clone.settle(&mut server);
+    original.settle(&mut server);
+    assert_eq!(on_server(&server, &note()), View::Counter(5));
+    assert_eq!((failures(&original), failures(&clone)), (vec![Failure::Uncertain], vec![]));
+
+    // The clone has none of the later writes, although both are still of one family.
+    original.now.wall.0 += 60_000;
+    original.disconnect();
+    original.write(&note(), add(1));
+    original.settle(&mut server);
+    assert_eq!(on_server(&server, &note()), View::Counter(6));
+}
+
+#[test]
+fn a_waiting_write_that_two_clones_send_at_the_same_moment_counts_once() {
+    let (mut server, original, mut first) = with_unsent_addition();
+    let mut second = original.copy();
+    for clone in [&mut first, &mut second] {
+        clone.connect(&mut server);
+        clone.settle_store();
+    }
+    while first.deliver(&mut server) | second.deliver(&mut server) {
+        first.settle_store();
+        second.settle_store();
+    }
+    assert_eq!(on_server(&server, &note()), View::Counter(5));
+    assert_eq!((failures(&first), failures(&second)), (vec![], vec![Failure::Uncertain]));
+}
+
+#[test]
+fn a_write_that_has_waited_for_its_replicas_is_uncertain_if_a_clone_has_delivered_it() {
+    let (mut server, mut original) = pair();
+    original.settle(&mut server);
+    original.write(&note(), add(5));
+    original.write(&note(), add(2));
+    original.settle_store();
+    let (request, _) = original.flying.pop_front().unwrap();
+    let response = Err(RequestError::Unavailable { replied: 1, needed: 2, region: None });
+    original.give(Input::Response { request, response });
+
+    original.copy().settle(&mut server);
+    original.settle(&mut server);
+    assert_eq!(on_server(&server, &note()), View::Counter(7));
+}
+
+#[test]
+fn a_write_from_before_the_first_session_counts_once() {
+    let (mut server, mut original) = pair();
+    original.write(&note(), add(5));
+    original.settle_store();
+    let mut copy = original.copy();
+    original.settle(&mut server);
+
+    copy.settle(&mut server);
+    assert_eq!(on_server(&server, &note()), View::Counter(5));
+    assert_eq!(failures(&copy), [Failure::Uncertain]);
+}
+
+#[test]
+fn a_write_that_has_waited_in_the_inbox_counts_once() {
+    let (mut server, mut original) = pair();
+    original.give(Input::Waited { is_inherited: false });
+    original.settle_store();
+    let mut copy = original.copy();
+    copy.give(Input::Waited { is_inherited: true });
+
+    for browser in [&mut copy, &mut original] {
+        browser.settle(&mut server);
+        browser.write(&note(), add(5));
+        browser.give(Input::Waited { is_inherited: false });
+        browser.settle(&mut server);
+    }
+    assert_eq!(on_server(&server, &note()), View::Counter(5));
+    assert_eq!(failures(&original), [Failure::Uncertain]);
+}
+
+#[test]
+fn an_addition_that_only_a_clone_could_deliver_hides_no_later_one_of_the_original() {
+    let (mut server, mut original) = pair();
+    original.settle(&mut server);
+    original.write(&note(), add(5));
+    original.settle_store();
+    let mut clone = original.copy();
+    let (request, _) = original.flying.pop_front().unwrap();
+    let response = Err(RequestError::ClockSkew { ahead_ms: 0 });
+    original.give(Input::Response { request, response });
+    clone.settle(&mut server);
+
+    original.write(&note(), add(1));
+    original.settle(&mut server);
+    assert_eq!(on_server(&server, &note()), View::Counter(6));
 }
 
 #[test]

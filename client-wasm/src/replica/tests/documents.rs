@@ -154,7 +154,7 @@ fn the_next_addition_does_not_deliver_a_part_of_a_patch_that_was_given_up() {
         write(&mut browser, vote("b"));
         browser.settle(&mut server);
         assert_eq!(json(&server.object(&note())), r#"{"b":true,"n":1}"#);
-        assert_eq!(browser.connection != session, is_uncertain);
+        assert_ne!(browser.connection, session);
     }
 }
 
@@ -258,6 +258,9 @@ fn writes_over_a_quota_do_not_hold_up_the_delete_of_their_document() {
     let writes =
         [vote("a"), vote("b"), Operation::Delete].map(|operation| write(&mut browser, operation));
     for _ in 0..2 {
+        // An addition after one that was given up takes a new session.
+        finish_reads(&mut server, &mut browser);
+        browser.connect(&mut server);
         fail(&mut server, &mut browser, false, over_quota());
     }
     browser.settle_store();

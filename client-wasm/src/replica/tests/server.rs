@@ -47,20 +47,17 @@ impl Server {
     pub(super) fn welcome(
         &mut self,
         wall: WallTime,
-        session: Option<(SessionGrant, SessionClaim)>,
+        (session, claim): (Option<SessionGrant>, SessionClaim),
     ) -> Option<SessionGrant> {
-        match session {
-            Some((grant, SessionClaim::InUse)) => {
-                return self.accepts(wall, grant).then_some(grant);
-            }
-            Some((grant, _)) if !self.knows(grant) => return None,
-            Some(_) | None => self.granted += 1,
-        }
-        let last_day = u16::try_from(wall.day() + 30).unwrap();
-        let actor = match session {
-            Some((grant, SessionClaim::Succeed)) => grant.actor.successor(last_day, self.granted),
-            Some(_) | None => Actor::session(last_day, (self.granted << 24) | self.granted),
+        let SessionClaim::New(family) = claim else {
+            return session.filter(|grant| self.accepts(wall, *grant));
         };
+        if session.is_some_and(|grant| !self.knows(grant)) {
+            return None;
+        }
+        self.granted += 1;
+        let last_day = u16::try_from(wall.day() + 30).unwrap();
+        let actor = Actor::in_family(last_day, family << 24, self.granted);
         Some(SessionGrant { actor, mac: [0; 16], lag_days: 0 })
     }
 
@@ -167,8 +164,11 @@ impl Server {
         delta
             .authored_by(grant.actor, &presented, Day::NONE)
             .expect("a replica never claims more than it can prove");
-        let is_crowded =
-            write.can_fall_back && self.limits.crowds_out(&self.object(&write.place), grant.actor);
+        let stored = self.object(&write.place);
+        if write.copy_check.as_ref().is_some_and(|check| check.finds_copy_in(stored.context())) {
+            return Err(RequestError::WrittenByCopy);
+        }
+        let is_crowded = write.can_fall_back && self.limits.crowds_out(&stored, grant.actor);
         if is_crowded { Err(RequestError::Crowded) } else { Ok(delta) }
     }
 

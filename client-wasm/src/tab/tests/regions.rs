@@ -121,7 +121,7 @@ fn a_patched_counter_takes_a_new_session_in_another_region_and_other_keys_do_not
 
     rig.connect_in("us", old, now().wall);
     ack(&mut rig, old);
-    assert!(matches!(rig.tab.replica().session(now().wall), Some((_, SessionClaim::Succeed))));
+    assert!(matches!(rig.tab.replica().session(now().wall), (Some(_), SessionClaim::New(_))));
     rig.connect_in("us", new, now().wall);
     assert_eq!(ack(&mut rig, new), 1);
 }

@@ -264,6 +264,7 @@ fn bound(delta: Bytes) -> client::Write {
         has_read: false,
         level: None,
         document_end: None,
+        copy_check: None,
     }
 }
 

@@ -104,12 +104,14 @@ impl<T: Clone> Replica<T> {
                 must_win,
                 has_read,
                 may_create,
+                copy_check,
             } => {
                 let terms = WriterTerms {
                     optional_session: *optional_session,
                     must_win: *must_win,
                     has_read: *has_read,
                     may_create: *may_create,
+                    copy_check: copy_check.as_deref(),
                 };
                 self.validate(cx, &key(place), delta, terms)
             }

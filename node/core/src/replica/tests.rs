@@ -112,6 +112,7 @@ impl Bench {
                 must_win: false,
                 has_read: false,
                 may_create: true,
+                copy_check: None,
             },
         );
     }

@@ -15,6 +15,7 @@
 use std::mem::take;
 
 use bytes::Bytes;
+use shoal_protocol::client::CopyCheck;
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{
@@ -32,7 +33,7 @@ use crate::rules::Rule;
 
 /// What the client of a write asks for; see `ReplicaRequest::Validate`.
 #[derive(Clone, Copy)]
-pub(super) struct WriterTerms {
+pub(super) struct WriterTerms<'a> {
     /// The client's session, if it is optional: the client could also write without it.
     pub(super) optional_session: Option<Actor>,
     /// Whether a last-write-wins value is refused if any stored value would hide it.
@@ -42,6 +43,8 @@ pub(super) struct WriterTerms {
     pub(super) has_read: bool,
     /// Whether the write may give its type to a key that this replica lacks.
     pub(super) may_create: bool,
+    /// Set if a copy of the client's store may have made the same write.
+    pub(super) copy_check: Option<&'a CopyCheck>,
 }
 
 impl<T: Clone> Replica<T> {
@@ -52,7 +55,9 @@ impl<T: Clone> Replica<T> {
         cx: RequestContext<'_, T>,
         key: &RowKey,
         bytes: &mut Bytes,
-        WriterTerms { optional_session, must_win, has_read, may_create }: WriterTerms,
+        WriterTerms { optional_session, must_win, has_read, may_create, copy_check }: WriterTerms<
+            '_,
+        >,
     ) -> Result<(), Unserved> {
         // One very busy key must not fill the memtable faster than it can be flushed.
         if self.store.awaits_flush(key) {
@@ -62,6 +67,12 @@ impl<T: Clone> Replica<T> {
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let object = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(object, &self.limits));
+
+        // Two copies of a browser's store can send one write at the same moment, under two sessions.
+        // Both have passed their coordinators' reads then, and only this replica sees both.
+        if copy_check.is_some_and(|check| check.finds_copy_in(object.context())) {
+            return Err(Refusal::Request(RequestError::WrittenByCopy).into());
+        }
 
         // Each session that writes to a key stays in its context for days. A key with too many is
         // *crowded*, and asks further clients to write without their session.

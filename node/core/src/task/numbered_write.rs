@@ -253,6 +253,7 @@ impl NumberedTask {
             has_read: matches!(operation, Operation::Patch(_)) || operation.value().is_none(),
             level: self.operate.level,
             document_end: end_to_prolong(operation, found, seen.as_ref(), conflict, wall),
+            copy_check: None,
         }))
     }
 

@@ -27,6 +27,13 @@ pub struct Footprint(Vec<TouchedPart>);
 type TouchedPart = (Path, Option<Element>);
 
 impl Footprint {
+    /// Returns a footprint for a read that needs only the context. It has one element of a set,
+    /// because a footprint without parts would leave a set whole.
+    #[must_use]
+    pub fn of_context() -> Self {
+        Self(vec![(Path::new(), Some(Element::Int(0)))])
+    }
+
     /// Returns the footprint of an operation; `None` if it touches the whole object, is invalid, or
     /// has very long names.
     #[must_use]

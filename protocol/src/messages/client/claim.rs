@@ -5,11 +5,14 @@
 //! a stored session never makes a new write on the word of its store alone:
 //! - A process that *suspends* its session stores a ticket with it. Only one copy can redeem that.
 //! - A browser stores its session while it goes on using it, so no ticket could speak for it. It
-//!   takes a new session whenever it loads its store.
+//!   takes a new session whenever it loads its store. The writes that were unsent then are in each
+//!   copy, and a `CopyCheck` lets only one of the copies store them.
 //!
 //! Source: docs/design/data-model.md#actors.
 
 use serde::{Deserialize, Serialize};
+
+use crate::causality::{Context, Dot};
 
 /// What a client wants with the session in its hello.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,11 +23,37 @@ pub enum SessionClaim {
     /// The client has loaded the session. The node confirms it if it can redeem the ticket, and
     /// otherwise grants a new one.
     Suspended(SessionTicket),
-    /// The client wants a new session in the place of this one, which may have ended. The node
-    /// still checks that the client is the same principal.
-    Replace,
-    /// The same, and the new session is of the family of this one (`Actor::is_related_to`).
-    Succeed,
+    /// The client wants a new session. If it has brought one, which may have ended, the node still
+    /// checks that the client is the same principal. The sessions that a principal gets for one
+    /// secret number are of one family (`Actor::is_related_to`).
+    New(u64),
+}
+
+/// The condition of a write that a copy of its client's store may have made, too: its key has no
+/// dots of the client's family that the client has not minted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyCheck {
+    /// The last dot of each session that the client has had in its family.
+    pub minted: Vec<Dot>,
+    /// Dots up to this number do not count, because their copy cannot have the write.
+    pub after: u64,
+}
+
+impl CopyCheck {
+    /// Most sessions that a check lists. A store whose outbox was never empty during more of them
+    /// takes its oldest ones for copies. Guess: each further one adds 15 bytes to a late write.
+    pub const SESSIONS_MAX: usize = 64;
+
+    /// Returns whether a key with this `context` has a write of a copy.
+    #[must_use]
+    pub fn finds_copy_in(&self, context: &Context) -> bool {
+        let minted = &self.minted[self.minted.len().saturating_sub(Self::SESSIONS_MAX)..];
+        context.ranges().any(|(actor, _, last)| {
+            last > self.after
+                && minted.iter().any(|own| own.actor.is_related_to(actor))
+                && !minted.iter().any(|own| own.actor == actor && last <= own.n)
+        })
+    }
 }
 
 /// The right to continue a suspended session once. Only the process that has issued it redeems it.

@@ -3,6 +3,7 @@
 //!
 //! Units: virtual time.
 
+mod copies;
 mod loads;
 mod overlapping;
 mod regions;

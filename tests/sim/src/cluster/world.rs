@@ -156,8 +156,8 @@ struct MessageToNode {
 pub enum ClientMessage {
     /// Asks for a new session.
     Hello,
-    /// Presents a session.
-    Resume(SessionGrant, SessionClaim),
+    /// Presents a session, or asks for one of a family.
+    Claim(Option<SessionGrant>, SessionClaim),
     /// Sends a request on the connection of a session.
     Call(SessionGrant, Box<ClientCall>),
 }

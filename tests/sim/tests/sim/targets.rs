@@ -285,3 +285,41 @@ fn bind_and_send(stage: &mut Stage, conflict: Conflict, operate: &Operate, read:
     };
     stage.write_in_session(LATE, &intent).unwrap();
 }
+
+const ADD: Operation = Operation::CounterAdd { by: 1 };
+
+#[test]
+fn of_three_copies_that_send_one_addition_at_the_same_moment_only_one_succeeds() {
+    needs(Rule::CopiesShareValidator, || {
+        let (mut stage, keyspace) = cluster(Conflict::Lww);
+        (0..5).all(|key| {
+            stage.operate(0, keyspace, key, ADD).unwrap();
+            let results = stage.send_from_copies(&[0, 1, 2], &Stage::place(keyspace, key), &ADD);
+            let refused = results.iter().filter(|it| **it == Err(RequestError::WrittenByCopy));
+            let object = stage.read_through(0, keyspace, key).unwrap();
+            refused.count() == 2 && object.view(Conflict::Lww, WallTime(0)) == View::Counter(2)
+        })
+    });
+}
+
+#[test]
+fn a_late_replica_does_not_let_a_copy_repeat_the_addition_of_its_original() {
+    needs(Rule::CopyChecksRead, || {
+        let (mut stage, keyspace) = cluster(Conflict::Lww);
+        let places: Vec<_> = (0..12).map(|key| Stage::place(keyspace, key)).collect();
+        for key in 0..12 {
+            stage.operate(0, keyspace, key, ADD).unwrap();
+        }
+
+        stage.act(Act::Halt(LATE));
+        stage.pause(30);
+        for place in &places {
+            assert_eq!(stage.send_from_copies(&[0], place, &ADD), [Ok(())]);
+        }
+        stage.act(Act::Boot(LATE));
+        stage.pause(90);
+
+        let refused = [Err(RequestError::WrittenByCopy)];
+        places.iter().all(|place| stage.send_from_copies(&[0], place, &ADD) == refused)
+    });
+}

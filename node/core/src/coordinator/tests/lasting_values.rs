@@ -29,6 +29,7 @@ fn is_refused(content_type: &str, expires_at: Option<WallTime>) -> Vec<bool> {
             has_read: false,
             level: None,
             document_end: None,
+            copy_check: None,
         };
         let operate = client::Operate {
             place: place(),

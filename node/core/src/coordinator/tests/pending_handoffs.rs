@@ -187,6 +187,7 @@ fn if_no_primary_can_be_reached_fallbacks_take_writes_but_no_unbound_removal() {
         has_read: false,
         level: None,
         document_end: None,
+        copy_check: None,
     });
 
     scene.start(write(None));

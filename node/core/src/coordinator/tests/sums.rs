@@ -45,6 +45,7 @@ fn trace(operation: &Operation, horizon: Day) -> String {
         has_read: false,
         level: None,
         document_end: None,
+        copy_check: None,
     };
     scene.start(DataRequest::Write(write));
     scene.trace

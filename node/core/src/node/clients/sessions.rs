@@ -47,10 +47,7 @@ impl Node {
             });
         }
 
-        let session = match hello.session {
-            Some(brought) => self.claim_session(now, brought, hello.claim, principal)?,
-            None => self.grant_session(now, principal)?,
-        };
+        let session = self.claim_session(now, hello, principal)?;
         Ok(Welcome {
             version: high,
             cluster: self.config.cluster,
@@ -63,17 +60,21 @@ impl Node {
         })
     }
 
-    /// Returns the session for a client that has brought one.
+    /// Returns the session that a hello asks for.
     fn claim_session(
         &mut self,
         now: Now,
-        brought: SessionGrant,
-        claim: SessionClaim,
+        hello: &ClientHello,
         principal: &Principal,
     ) -> Result<SessionGrant, RequestError> {
-        match claim {
-            SessionClaim::InUse => self.check_session(now, brought, principal).map(|()| brought),
-            SessionClaim::Suspended(ticket) => {
+        match (hello.claim, hello.session) {
+            (SessionClaim::InUse | SessionClaim::Suspended(_), None) => {
+                self.grant_session(now, principal)
+            }
+            (SessionClaim::InUse, Some(brought)) => {
+                self.check_session(now, brought, principal).map(|()| brought)
+            }
+            (SessionClaim::Suspended(ticket), Some(brought)) => {
                 self.check_session(now, brought, principal)?;
                 if self.tickets.redeem(ticket, brought.actor) {
                     Ok(brought)
@@ -81,12 +82,12 @@ impl Node {
                     self.grant_session(now, principal)
                 }
             }
-            SessionClaim::Replace | SessionClaim::Succeed => {
-                self.check_grant(now, brought, principal)?;
-                let is_related =
-                    claim == SessionClaim::Succeed && !Rule::SuccessorsAreRelated.is_broken();
-                let predecessor = is_related.then_some(brought.actor);
-                self.grant_after(now, predecessor, principal)
+            (SessionClaim::New(family), brought) => {
+                if let Some(brought) = brought {
+                    self.check_grant(now, brought, principal)?;
+                }
+                let family = Some(family).filter(|_| !Rule::SuccessorsAreRelated.is_broken());
+                self.grant_in(now, family, principal)
             }
         }
     }
@@ -139,21 +140,23 @@ impl Node {
         now: Now,
         principal: &Principal,
     ) -> Result<SessionGrant, RequestError> {
-        self.grant_after(now, None, principal)
+        self.grant_in(now, None, principal)
     }
 
-    /// Grants a new session, in the family of `predecessor` if there is one.
-    fn grant_after(
+    /// Grants a new session, in the family of this secret number if there is one.
+    fn grant_in(
         &mut self,
         now: Now,
-        predecessor: Option<Actor>,
+        family: Option<u64>,
         principal: &Principal,
     ) -> Result<SessionGrant, RequestError> {
         let (key, today) = self.session_key(now)?;
         let expiry_day = today.plus(Actor::BIND_DAYS).0;
         let random = self.rng.next_u64();
-        let actor = match predecessor {
-            Some(predecessor) => predecessor.successor(expiry_day, random),
+        let actor = match family {
+            Some(secret) => {
+                Actor::in_family(expiry_day, family_bits(&key, secret, principal), random)
+            }
             None => Actor::session(expiry_day, random),
         };
         let lag_days = Day::of(now.wall).0.saturating_sub(today.0);
@@ -165,6 +168,15 @@ impl Node {
         let keys = self.cluster.metadata.keys().ok_or_else(|| self.not_serving())?;
         Ok((keys.session, self.cluster.calendar(now.instant).day_at(now.wall)))
     }
+}
+
+/// Returns the bits that name a family. They are a keyed hash, because actors are public: a client that
+/// could choose them would make the late writes of others look like those of copies.
+fn family_bits(key: &SessionKey, secret: u64, principal: &Principal) -> u64 {
+    // The key also proves sessions, so the input must differ from that of `mac`.
+    let mut hasher = blake3::Hasher::new_keyed(&blake3::derive_key("shoal session family", &key.0));
+    let hash = hasher.update(&secret.to_be_bytes()).update(principal.name.as_bytes()).finalize();
+    u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 
 /// Returns the proof that this cluster granted a session to a principal of this name.

@@ -152,7 +152,10 @@ impl Write {
                     && (operation.is_blind_put() || matches!(**operation, Operation::Patch(_)));
                 needs_content || needs_date
             }
-            Payload::Bound { must_win, .. } => cluster.clocks_differ && must_win.is_some(),
+            Payload::Bound { must_win, copy_check, .. } => {
+                cluster.clocks_differ && must_win.is_some()
+                    || copy_check.is_some() && !Rule::CopyChecksRead.is_broken()
+            }
         };
         (is_needed || self.document_put.is_some()).then(|| Get {
             place: self.place.clone(),
@@ -164,10 +167,14 @@ impl Write {
 
     /// Returns the part of the object that its `read_before` must show; `None` for all of it.
     pub(crate) fn footprint(&self) -> Option<Footprint> {
-        if let (Payload::Unbound { operation, .. }, None) = (&self.content.payload, &self.trial) {
-            Footprint::of(operation)
-        } else {
-            None
+        match &self.content.payload {
+            _ if self.trial.is_some() => None,
+            Payload::Unbound { operation, .. } => Footprint::of(operation),
+            // Without a date to check or a lifetime to prolong, the read is for a `CopyCheck`.
+            Payload::Bound { must_win: None, .. } if self.document_put.is_none() => {
+                Some(Footprint::of_context())
+            }
+            Payload::Bound { .. } | Payload::Sent => None,
         }
     }
 
@@ -177,6 +184,7 @@ impl Write {
         cluster: ClusterView<'_>,
         read: Result<ClientResponse, RequestError>,
     ) -> Result<(), RequestError> {
+        self.check_for_copy(&read)?;
         self.try_on(cluster, &read)?;
         let conflict = self.conflict(cluster);
         let wall = cluster.now.wall;
@@ -235,6 +243,24 @@ impl Write {
             *observed = Object::context_in(&got.object).ok();
         }
         Ok(())
+    }
+
+    /// Checks that a `read` shows no write from a copy of the client. The validating replica checks
+    /// that again, but it may have missed such a write.
+    fn check_for_copy(
+        &self,
+        read: &Result<ClientResponse, RequestError>,
+    ) -> Result<(), RequestError> {
+        let Some(check) = self.content.payload.copy_check() else { return Ok(()) };
+        match read {
+            Ok(ClientResponse::Got(got))
+                if Object::context_in(&got.object).is_ok_and(|seen| check.finds_copy_in(&seen)) =>
+            {
+                Err(RequestError::WrittenByCopy)
+            }
+            Err(error) if error.is_retryable() && !self.is_relaxed => Err(error.clone()),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     fn conflict(&self, cluster: ClusterView<'_>) -> Conflict {
@@ -307,8 +333,7 @@ impl Write {
     /// Makes `delta` the content of the write. From now on it is a write like that of a session.
     fn take_delta(&mut self, decoded: &Object, delta: Bytes) {
         self.content.version = Some(WriteVersion::of(decoded));
-        self.content.payload =
-            Payload::Bound { delta, optional_session: None, must_win: None, has_read: false };
+        self.content.payload = Payload::of_delta(delta);
     }
 
     /// Binds the operation at the coordinator, because no primary could; see `hint_authors`. The

@@ -22,6 +22,7 @@ use super::sloppy_quorum::Fallbacks;
 use super::validators::Validators;
 use super::{Write, WriteQuorum, WriteReplicas, WriteStage};
 use crate::quorum::{ClusterView, Scope, validate};
+use crate::rules::Rule;
 
 impl Write {
     /// Creates the plain write. Its delta is already *bound*: the `session` of the client's
@@ -56,6 +57,7 @@ impl Write {
             optional_session: write.can_fall_back.then_some(session),
             must_win,
             has_read: write.has_read,
+            copy_check: write.copy_check,
         };
 
         let mut op = Self::new(cluster, info, write.place, wanted, payload)?;
@@ -86,6 +88,7 @@ impl Write {
             optional_session: None,
             must_win: None,
             has_read: true,
+            copy_check: None,
         };
         let mut op = Self::new(cluster, info, operate.place.clone(), wanted, payload)?;
 
@@ -119,7 +122,12 @@ impl Write {
         if scope != Scope::Relay {
             relays.add_owners(cluster, partition, |node| primaries.contains(&node));
         }
-        let validators = Validators::of(cluster, &primaries);
+        let validators =
+            if payload.copy_check().is_some() && !Rule::CopiesShareValidator.is_broken() {
+                Validators::in_common_order(cluster, &primaries)
+            } else {
+                Validators::of(cluster, &primaries)
+            };
         let mode = wanted.quorum.unwrap_or(info.spec.quorum());
         let fallbacks = Fallbacks::of(cluster, mode, partition);
 

@@ -50,12 +50,7 @@ impl Write {
 
         let scope = Scope::of(info, None);
         let wanted = validate::Wanted { w: None, quorum: Some(QuorumMode::Strict), scope };
-        let payload = Payload::Bound {
-            delta: page.encode(),
-            optional_session: None,
-            must_win: None,
-            has_read: false,
-        };
+        let payload = Payload::of_delta(page.encode());
         let mut write = Self::new(cluster, info, first, wanted, payload)?;
         write.content.cause = ApplyCause::Load;
         Ok(write)

@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Context;
-use shoal_protocol::client::OfflineTerms;
+use shoal_protocol::client::{CopyCheck, OfflineTerms};
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::object::{Object, Operation, SeenTotals};
 use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
@@ -54,6 +54,8 @@ pub(crate) enum Payload {
         must_win: Option<bool>,
         /// Whether the delta is a patch that is based on a read; see `client::Write`.
         has_read: bool,
+        /// As in `client::Write`.
+        copy_check: Option<Box<CopyCheck>>,
     },
     /// An operation that a replica has yet to turn into a delta. `ReplicaRequest::Bind` explains
     /// the fields.
@@ -102,6 +104,24 @@ impl WriteVersion {
 }
 
 impl Payload {
+    /// Returns a delta that a node has made or passes on, and that has no conditions of a client.
+    pub(super) const fn of_delta(delta: Bytes) -> Self {
+        Self::Bound {
+            delta,
+            optional_session: None,
+            must_win: None,
+            has_read: false,
+            copy_check: None,
+        }
+    }
+
+    pub(super) fn copy_check(&self) -> Option<&CopyCheck> {
+        match self {
+            Self::Bound { copy_check, .. } => copy_check.as_deref(),
+            Self::Unbound { .. } | Self::Sent => None,
+        }
+    }
+
     pub(crate) fn bytes_count(&self) -> usize {
         match self {
             Self::Bound { delta, .. } => delta.len(),
@@ -125,7 +145,7 @@ impl Payload {
     ) -> Option<ReplicaRequest> {
         let place = place.clone();
         match self {
-            Self::Bound { delta, optional_session, must_win, has_read } => {
+            Self::Bound { delta, optional_session, must_win, has_read, copy_check } => {
                 let delta = delta.clone();
                 Some(match role {
                     WriteRole::Bind | WriteRole::Validate => ReplicaRequest::Validate {
@@ -135,6 +155,7 @@ impl Payload {
                         must_win: *must_win == Some(true),
                         has_read: *has_read,
                         may_create: may_create || *has_read,
+                        copy_check: copy_check.clone(),
                     },
                     WriteRole::Apply(cause) => ReplicaRequest::Apply { place, delta, cause },
                     WriteRole::StoreHint { target } => {

@@ -77,6 +77,7 @@ impl Write {
             optional_session: None,
             must_win: None,
             has_read: true,
+            copy_check: None,
         };
         let wanted = validate::Wanted {
             w: self.quorum.w,

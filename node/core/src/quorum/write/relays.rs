@@ -155,8 +155,7 @@ impl Write {
         };
         let info = Scope::Relay.keyspace(cluster, place.keyspace)?;
         let wanted = validate::Wanted { w, quorum: Some(quorum), scope: Scope::Relay };
-        let payload =
-            Payload::Bound { delta, optional_session: None, must_win: None, has_read: false };
+        let payload = Payload::of_delta(delta);
         let mut write = Self::new(cluster, info, place, wanted, payload)?;
         write.content.cause = cause;
         write.relays.collected_acks = Some(Vec::new());

@@ -55,6 +55,15 @@ impl Validators {
         Self { state: ValidationState::Idle, candidates, slow: SortedSet::new(), absent_count: 0 }
     }
 
+    /// Does the same in an order on which all coordinators agree. Of two writes that exclude each
+    /// other, the second then meets the first at its validating replica.
+    pub(crate) fn in_common_order(cluster: ClusterView<'_>, primaries: &[NodeId]) -> Self {
+        let mut validators = Self::of(cluster, primaries);
+        let rank = |node: &NodeId| primaries.iter().position(|primary| primary == node);
+        validators.candidates.sort_by_key(|node| (cluster.replaced.contains_key(node), rank(node)));
+        validators
+    }
+
     /// Lets only replicas with full disks validate, if they are most of the `primaries_count`.
     /// Otherwise the one replica with space would accept every write, and repair would use up the
     /// last space of the others with it.

@@ -43,6 +43,7 @@ fn new(place: Place, bytes: usize) -> ReplicaRequest {
         must_win: false,
         has_read: false,
         may_create: true,
+        copy_check: None,
     }
 }
 

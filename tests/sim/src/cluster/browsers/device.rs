@@ -216,10 +216,6 @@ impl BrowserDevice {
         }
         if let Outcome::Welcome(welcome) = &outcome {
             self.first_session.get_or_insert(welcome.session);
-            // The commit after the running one stores the new session.
-            if link.begins_family {
-                self.store.recognizes_from = self.store.commits.len() + 2;
-            }
         }
         let Some(frame) = link.receive(cx.world, attempt, outcome) else {
             return self.disconnect(cx);

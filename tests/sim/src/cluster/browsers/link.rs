@@ -35,8 +35,6 @@ pub(super) struct BrowserLink {
     /// The first session of the device, for `Mutant::SessionReused`.
     first_session: Option<SessionGrant>,
     last_attempt: u64,
-    /// Whether the hello has asked for a session that is not related to the stored one.
-    pub(super) begins_family: bool,
 }
 
 impl BrowserLink {
@@ -56,7 +54,6 @@ impl BrowserLink {
             writes: BTreeMap::new(),
             first_session,
             last_attempt: now.0,
-            begins_family: false,
         }
     }
 
@@ -112,7 +109,6 @@ impl BrowserLink {
             (ClientMessage::Call(session, Box::new(call)), deadline_ms)
         } else {
             let hello: ClientHello = codec::decode(&sent.body).expect("a tab begins with a hello");
-            self.begins_family = hello.session.is_none() || hello.claim == SessionClaim::Replace;
             (self.greeting(world, &hello), 0)
         };
 
@@ -127,14 +123,12 @@ impl BrowserLink {
 
     fn greeting(&self, world: &World, hello: &ClientHello) -> ClientMessage {
         if world.mutant == Some(Mutant::SessionReused)
-            && hello.claim == SessionClaim::Replace
+            && matches!(hello.claim, SessionClaim::New(_))
             && let Some(first) = self.first_session
         {
-            return ClientMessage::Resume(first, SessionClaim::InUse);
+            return ClientMessage::Claim(Some(first), SessionClaim::InUse);
         }
-        hello
-            .session
-            .map_or(ClientMessage::Hello, |grant| ClientMessage::Resume(grant, hello.claim))
+        ClientMessage::Claim(hello.session, hello.claim)
     }
 
     /// Returns the frame with which an attempt has ended; `None` if the link is broken.

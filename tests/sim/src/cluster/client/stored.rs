@@ -52,7 +52,7 @@ impl Client {
             if world.dice.percent(75) {
                 node = address.parse().expect("the address is an index");
             }
-            message = ClientMessage::Resume(stored.grant(), SessionClaim::Suspended(*ticket));
+            message = ClientMessage::Claim(Some(stored.grant()), SessionClaim::Suspended(*ticket));
         }
 
         let attempt = self.fresh();

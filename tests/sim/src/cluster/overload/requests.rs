@@ -245,6 +245,7 @@ impl Dataset {
             has_read: false,
             level: None,
             document_end: None,
+            copy_check: None,
         }))
     }
 

@@ -109,10 +109,10 @@ impl World {
 
         let (grant, claim) = match &message {
             ClientMessage::Hello => (None, SessionClaim::InUse),
-            ClientMessage::Resume(grant, claim) => (Some(*grant), *claim),
+            ClientMessage::Claim(grant, claim) => (*grant, *claim),
             ClientMessage::Call(grant, _) => (Some(*grant), SessionClaim::InUse),
         };
-        let is_hello = matches!(message, ClientMessage::Hello | ClientMessage::Resume(..));
+        let is_hello = matches!(message, ClientMessage::Hello | ClientMessage::Claim(..));
         let open = grant
             .filter(|_| !is_hello)
             .and_then(|grant| process.clients.connection(client, grant.actor));

@@ -83,6 +83,7 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
                 has_read: false,
                 level: None,
                 document_end: None,
+                copy_check: None,
             })
         }
         DataRequest::Write(_) => {
