@@ -3,6 +3,8 @@
 //! `lww` does not change how registers are merged, only how they are read: the value with the
 //! greatest (hlc, dot) wins.
 
+use std::cmp::Ordering;
+
 use crate::causality::Dot;
 use crate::object::Object;
 use crate::object::body::Body;
@@ -12,7 +14,7 @@ use crate::object::value::Value;
 use crate::time::{Hlc, WallTime};
 
 /// One written value.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) hlc: Hlc,
     pub(crate) value: Value,
@@ -24,6 +26,28 @@ impl Entry {
     /// Creates an entry that includes no additions.
     pub(crate) fn new(hlc: Hlc, value: Value) -> Self {
         Self { hlc, value, included: Included::default() }
+    }
+
+    /// Returns when the value ends or has ended. One that was emptied without noting that time
+    /// counts as lasting, so that no other form comes back in its place.
+    fn end(&self) -> WallTime {
+        let never = WallTime(u64::MAX);
+        self.value.expired_at(never).filter(|end| end.0 > 0).unwrap_or(never)
+    }
+}
+
+/// The order decides between two forms of one entry (`dot_map.rs`). The one that ends later wins,
+/// even if a replica that has missed its prolongation has emptied the other one.
+impl Ord for Entry {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let by_times = (self.hlc, self.end()).cmp(&(other.hlc, other.end()));
+        by_times.then_with(|| (&self.value, &self.included).cmp(&(&other.value, &other.included)))
+    }
+}
+
+impl PartialOrd for Entry {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 

@@ -1,6 +1,5 @@
 //! Values of registers: bytes with a content type and an optional expiry.
 
-use std::cmp::Ordering;
 use std::fmt;
 
 use bytes::Bytes;
@@ -9,8 +8,8 @@ use serde::{Deserialize, Serialize};
 pub use crate::base::data_type::TypeTag;
 use crate::time::WallTime;
 
-/// A register's value.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A register's value. Values have an order only so that equal sets of values are equal lists.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Value {
     /// The content type of the bytes.
     pub content_type: ContentType,
@@ -18,25 +17,6 @@ pub struct Value {
     pub bytes: Bytes,
     /// Time from which every read hides the value; fixed when the write was bound.
     pub expires_at: Option<WallTime>,
-}
-
-/// The order makes equal sets of values equal lists, and decides between two forms of one value:
-/// the one that lives longer is greater (`prolonging.rs`).
-impl Ord for Value {
-    fn cmp(&self, other: &Self) -> Ordering {
-        let life = |value: &Self| (value.expires_at.is_none(), value.expires_at);
-        (&self.content_type, &self.bytes, life(self)).cmp(&(
-            &other.content_type,
-            &other.bytes,
-            life(other),
-        ))
-    }
-}
-
-impl PartialOrd for Value {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
 }
 
 impl Value {

@@ -2,6 +2,7 @@
 //! needs one rule also runs without it.
 
 use shoal_client::session::{Intent, Observed};
+use shoal_core::gc::GcConfig;
 use shoal_core::rules::Rule;
 use shoal_protocol::client::{
     ClientResponse, DataRequest, Get, KeyspaceKind, KeyspaceSpec, Operate, QuorumMode,
@@ -239,6 +240,9 @@ fn a_put_prolongs_the_fields_that_were_added_since_its_read() {
                 miss(&mut stage, keyspace, 6, &change);
             }
 
+            // The second write of such a put travels as a handoff.
+            stage.act(Act::Hear(0));
+            stage.act(Act::Hear(1));
             (0..).zip(reads).all(|(key, read)| {
                 let new_end = (key < 3).then_some(later);
                 let put = until(whole_write(cart).unwrap(), new_end);
@@ -259,6 +263,48 @@ fn a_put_prolongs_the_fields_that_were_added_since_its_read() {
             })
         });
     }
+}
+
+/// Puts a cart until `end`, reads it, and adds a coupon. Returns the put that prolongs it for good.
+fn cart_with_unseen_coupon(stage: &mut Stage, keyspace: KeyspaceId, end: WallTime) -> DataRequest {
+    let cart = whole_write(r#"{"user":"ada"}"#).unwrap();
+    stage.operate(0, keyspace, 0, until(cart.clone(), Some(end))).unwrap();
+    let read = observe(stage, keyspace, 0);
+    stage.operate(0, keyspace, 0, merge_patch(r#"{"coupon":"a"}"#).unwrap()).unwrap();
+    let context = Some(read.contexts[0].clone());
+    DataRequest::Operate(Operate { context, ..request(keyspace, 0, cart) })
+}
+
+fn has_coupon(object: &Object, wall: WallTime) -> bool {
+    Document::of(&object.view(Conflict::Lww, wall)).unwrap().json.contains("coupon")
+}
+
+#[test]
+fn a_put_prolongs_the_fields_of_a_document_whose_writers_have_ended() {
+    let mut stage = Stage::with_days(3, GcConfig { day_ms: 5_000 });
+    let spec = KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
+    let keyspace = stage.create_as("docs", spec);
+    let end = WallTime(client_clock(stage.now(), 0).wall.0 + 3_600_000);
+    let put = cart_with_unseen_coupon(&mut stage, keyspace, end);
+
+    stage.purge(3);
+    stage.send(0, put).unwrap();
+    assert!(has_coupon(&stage.read_through(0, keyspace, 0).unwrap(), end));
+}
+
+#[test]
+fn a_replica_that_has_missed_a_prolongation_does_not_end_the_field() {
+    let mut stage = Stage::new(3);
+    let spec = KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
+    let keyspace = stage.create_as("docs", spec);
+    let end = WallTime(client_clock(stage.now(), 0).wall.0 + 3_600_000);
+    let put = cart_with_unseen_coupon(&mut stage, keyspace, end);
+    let mut late = stage.read_through(0, keyspace, 0).unwrap();
+    stage.send(0, put).unwrap();
+
+    late.expire(Conflict::Lww, end);
+    late.merge_into(&stage.read_through(0, keyspace, 0).unwrap());
+    assert!(has_coupon(&late, end));
 }
 
 fn until(mut operation: Operation, end: Option<WallTime>) -> Operation {
