@@ -73,12 +73,12 @@ test('a restored profile loses no new write, and repeats none that its original 
 });
 
 test('a restored profile does not repeat a write that had waited for its keyspace', async () => {
-  await cluster.run(['keyspace', 'create', 'later', '--conflict', 'lww']);
+  await cluster.run(['keyspace', 'create', 'unseen', '--conflict', 'lww']);
   const original = await device();
   const first = await tab(original, cluster.url(0));
   NODES.forEach(pull);
   await until(first, () => shoal.status.state === 'online', false);
-  await first.evaluate(() => shoal.collection('later/list').counter('unsent').add(5));
+  await first.evaluate(() => shoal.collection('unseen/list').counter('unsent').add(5));
   await original.close();
   NODES.forEach(plug);
   const backup = `${original.directory}-backup`;
@@ -87,11 +87,11 @@ test('a restored profile does not repeat a write that had waited for its keyspac
   const continued = await device(original.directory);
   await (await tab(continued, cluster.url(0))).evaluate(() => shoal.synced());
   await continued.close();
-  assert.equal(await cluster.run(['counter', 'get', 'later/list/unsent']), '5');
+  assert.equal(await cluster.run(['counter', 'get', 'unseen/list/unsent']), '5');
 
   const restored = await tab(await device(backup), cluster.url(0));
   await until(restored, () => shoal.outbox.rejected.map(({ code }) => code), ['uncertain']);
-  assert.equal(await cluster.run(['counter', 'get', 'later/list/unsent']), '5');
+  assert.equal(await cluster.run(['counter', 'get', 'unseen/list/unsent']), '5');
 });
 
 test('a write over a storage quota is kept and explained, lets a delete pass, and arrives when there is room', async () => {

@@ -29,6 +29,7 @@ function start(t, token, { store = new MemoryStore(), tell = () => {} } = {}) {
   }
   const engine = {
     tick: () => [],
+    waited: () => [],
     closed: () => [],
     opened: () => [['welcomed']],
     wait() {},

@@ -51,6 +51,8 @@ pub(super) struct Outbox {
     last_loaded: EntryId,
     /// The entries up to this id have waited through a reload or an outage (`copies`).
     last_late: EntryId,
+    /// Whether the writes that wait in the host's store may have done so, too.
+    is_inbox_late: bool,
     /// The least timestamp of this page's entries since the outbox last had no open one.
     own_since: Option<Hlc>,
     /// The encoded size of all entries.
@@ -191,6 +193,7 @@ impl Outbox {
     /// Lets all entries up to the next connection count as late.
     pub(super) const fn disconnected(&mut self) {
         self.last_late = EntryId(u64::MAX);
+        self.is_inbox_late = true;
     }
 
     /// Marks an entry as bound. The next waiting entry of its key becomes due.
@@ -447,9 +450,13 @@ impl Outbox {
         id <= self.last_loaded
     }
 
-    /// Lets all present entries count as loaded.
-    pub(super) const fn treat_as_loaded(&mut self) {
+    /// Lets all present entries count as loaded, because one may come from the host's store.
+    pub(super) fn treat_as_loaded(&mut self, is_inherited: bool) {
         self.last_loaded = self.last;
+        self.is_inbox_late |= is_inherited;
+        if self.is_inbox_late {
+            self.last_late = self.last_late.max(self.last);
+        }
     }
 
     /// Returns the time of the latest loaded entry, in seconds; 0 if there is none. The dots of a

@@ -178,6 +178,7 @@ pub enum ReplicaRequest {
         /// replica refuses a counter, a set or a flag there with `Absent`.
         may_create: bool,
         /// As in `client::Write`.
+        #[serde(default)]
         copy_check: Option<Box<crate::client::CopyCheck>>,
     },
     /// Mint an operation under an actor of the receiver's process. Response: `Minted` once it is

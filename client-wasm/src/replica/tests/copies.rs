@@ -215,8 +215,10 @@ fn a_write_from_before_the_first_session_counts_once() {
 }
 
 #[test]
-fn a_write_that_has_waited_in_the_inbox_counts_once() {
+fn a_write_that_has_waited_in_the_inbox_counts_once_even_at_a_crowded_key() {
     let (mut server, mut original) = pair();
+    server.limits.crowd_sessions_max = 0;
+    original.disconnect();
     original.give(Input::Waited { is_inherited: false });
     original.settle_store();
     let mut copy = original.copy();
