@@ -86,7 +86,7 @@ impl Node {
                 if let Some(brought) = brought {
                     self.check_grant(now, brought, principal)?;
                 }
-                let family = Some(family).filter(|_| !Rule::SuccessorsAreRelated.is_broken());
+                let family = (!Rule::SuccessorsAreRelated.is_broken()).then_some(family);
                 self.grant_in(now, family, principal)
             }
         }
