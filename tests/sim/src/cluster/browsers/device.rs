@@ -163,12 +163,9 @@ impl BrowserDevice {
 
     pub(super) fn connect(&mut self, cx: &mut BrowserContext<'_>) {
         let node = self.dice.index(cx.world.nodes());
-        self.link = Some(BrowserLink::new(
-            cx.world.now,
-            FIRST_CLIENT + self.index,
-            node,
-            self.first_session,
-        ));
+        // A tab that is given an earlier session asks again, as long as it has writes to send.
+        let reused = self.first_session.filter(|_| self.tab.replica().pending_count() == 0);
+        self.link = Some(BrowserLink::new(cx.world.now, FIRST_CLIENT + self.index, node, reused));
         self.act(cx, |tab, now, out| tab.opened(now, None, out));
     }
 
