@@ -11,6 +11,7 @@
 //! | `waiting` | responses that wait for the disk, and requests that wait for a row |
 //! | `fairness`, `scheduler`, `backpressure` | sharing the processor and the disk among clients |
 //! | `minting`, `minter`, `authors` | writes of clients without a session |
+//! | `unread` | sloppy writes that could read no replica |
 //! | `loading` | pages of bulk loads |
 //! | `named` | reads of many keys |
 //! | `voting` | the acceptor of Paxos |
@@ -50,6 +51,7 @@ mod scheduler;
 mod serving;
 #[cfg(test)]
 mod tests;
+mod unread;
 mod validating;
 mod voting;
 mod waiting;

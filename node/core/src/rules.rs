@@ -67,6 +67,9 @@ pub enum Rule {
     FieldsEndWithDocument,
     /// A put prolongs the fields that end with its document, also those that it has not seen.
     PutsProlongFields,
+    /// A number or an array whose writer could read no replica gets none of the edits that the
+    /// present values have taken up.
+    UnreadValuesEndOldEdits,
     /// A node that has just rejoined the others does not rely on the dates that it holds.
     RejoinersCheckDates,
     /// The reads of a backup include each replica whose feed position it notes.
@@ -129,9 +132,13 @@ pub enum Rule {
     TicketsAreRedeemedOnce,
     /// Only the process that has issued a ticket redeems it.
     TicketsNameTheirProcess,
-    /// The successor of a session is of its family, by which the copies of a browser's store
+    /// The sessions of a browser's store are of one family, by which the copies of that store
     /// recognize each other's writes.
     SuccessorsAreRelated,
+    /// A write that a copy of its client may have made is checked against a quorum read.
+    CopyChecksRead,
+    /// All coordinators let the same replica validate such a write.
+    CopiesShareValidator,
     /// Until its data directory is confirmed, a node serves only relaxed requests.
     StrictNeedsConfirmation,
     /// If a majority of a partition's replicas has lost its votes, no layout names the new stores

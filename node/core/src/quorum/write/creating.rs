@@ -22,6 +22,7 @@ use super::sloppy_quorum::Fallbacks;
 use super::validators::Validators;
 use super::{Write, WriteQuorum, WriteReplicas, WriteStage};
 use crate::quorum::{ClusterView, Scope, validate};
+use crate::rules::Rule;
 
 impl Write {
     /// Creates the plain write. Its delta is already *bound*: the `session` of the client's
@@ -34,7 +35,7 @@ impl Write {
         // Check all that can be checked without the stored object.
         let info = validate::keyspace(cluster, write.place.keyspace)?;
         check_contexts(&write.contexts)?;
-        let delta = validate::delta(cluster, session, &write)?;
+        let mut delta = validate::delta(cluster, session, &write)?;
         info.spec.check_delta(&delta)?;
         let has_value = delta.has_value();
         validate::time_known(cluster, info, || has_value.then(|| !delta.expiring().is_empty()))?;
@@ -46,11 +47,17 @@ impl Write {
         };
         // Only under last-write-wins can an older value hide the new one by its date.
         let must_win = (info.spec.conflict().is_lww() && has_value).then_some(write.must_win);
+        // A sloppy or weak write goes on if its client could read no replica.
+        let is_unread = !write.has_read
+            && write.contexts.is_empty()
+            && !write.is_restore
+            && info.spec.is_relaxed_write(write.w, write.quorum);
         let payload = Payload::Bound {
-            delta: write.delta,
+            delta: if is_unread && delta.note_as_unread() { delta.encode() } else { write.delta },
             optional_session: write.can_fall_back.then_some(session),
             must_win,
             has_read: write.has_read,
+            copy_check: write.copy_check,
         };
 
         let mut op = Self::new(cluster, info, write.place, wanted, payload)?;
@@ -81,6 +88,7 @@ impl Write {
             optional_session: None,
             must_win: None,
             has_read: true,
+            copy_check: None,
         };
         let mut op = Self::new(cluster, info, operate.place.clone(), wanted, payload)?;
 
@@ -114,7 +122,12 @@ impl Write {
         if scope != Scope::Relay {
             relays.add_owners(cluster, partition, |node| primaries.contains(&node));
         }
-        let validators = Validators::of(cluster, &primaries);
+        let validators =
+            if payload.copy_check().is_some() && !Rule::CopiesShareValidator.is_broken() {
+                Validators::in_common_order(cluster, &primaries)
+            } else {
+                Validators::of(cluster, &primaries)
+            };
         let mode = wanted.quorum.unwrap_or(info.spec.quorum());
         let fallbacks = Fallbacks::of(cluster, mode, partition);
 

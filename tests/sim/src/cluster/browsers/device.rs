@@ -163,12 +163,9 @@ impl BrowserDevice {
 
     pub(super) fn connect(&mut self, cx: &mut BrowserContext<'_>) {
         let node = self.dice.index(cx.world.nodes());
-        self.link = Some(BrowserLink::new(
-            cx.world.now,
-            FIRST_CLIENT + self.index,
-            node,
-            self.first_session,
-        ));
+        // A tab that is given an earlier session asks again, as long as it has writes to send.
+        let reused = self.first_session.filter(|_| self.tab.replica().pending_count() == 0);
+        self.link = Some(BrowserLink::new(cx.world.now, FIRST_CLIENT + self.index, node, reused));
         self.act(cx, |tab, now, out| tab.opened(now, None, out));
     }
 
@@ -216,10 +213,6 @@ impl BrowserDevice {
         }
         if let Outcome::Welcome(welcome) = &outcome {
             self.first_session.get_or_insert(welcome.session);
-            // The commit after the running one stores the new session.
-            if link.begins_family {
-                self.store.recognizes_from = self.store.commits.len() + 2;
-            }
         }
         let Some(frame) = link.receive(cx.world, attempt, outcome) else {
             return self.disconnect(cx);
