@@ -450,51 +450,50 @@ mod tests {
     }
 
     proptest! {
-                #[test]
-                fn row_keys_sort_like_addresses(a in keys(), b in keys()) {
-                    prop_assert_eq!(RowKey::new(a.0, &a.1).cmp(&RowKey::new(b.0, &b.1)), a.cmp(&b));
-                }
+        #[test]
+        fn row_keys_sort_like_addresses(a in keys(), b in keys()) {
+            prop_assert_eq!(RowKey::new(a.0, &a.1).cmp(&RowKey::new(b.0, &b.1)), a.cmp(&b));
+        }
 
-                #[test]
-                fn a_row_key_gives_its_address_back((partition, place) in keys()) {
-                    let key = RowKey::decode(RowKey::new(partition, &place).as_bytes()).expect("a key");
-                    prop_assert_eq!((key.partition(), key.place()), (partition, place));
-                }
+        #[test]
+        fn a_row_key_gives_its_address_back((partition, place) in keys()) {
+            let key = RowKey::decode(RowKey::new(partition, &place).as_bytes()).expect("a key");
+            prop_assert_eq!((key.partition(), key.place()), (partition, place));
+        }
 
-                #[test]
-                fn any_bytes_decode_to_a_key_or_none(bytes in proptest::collection::vec(prop_oneof![Just(0u8), Just(0xff), any::<u8>()], 0..40)) {
-                    if let Some(key) = RowKey::decode(&bytes) {
-                        prop_assert_eq!(RowKey::new(key.partition(), &key.place()), key);
-                    }
-                }
-
-                #[test]
-                fn a_range_has_exactly_the_rows_that_the_scan_requests(
-                    rows in proptest::collection::vec(keys(), 0..20), named in keys(), all in any::<bool>(),
-                    prefix in proptest::collection::vec(any::<u8>(), 0..2), after in proptest::option::of(keys()), reverse in any::<bool>(),
-                    from in proptest::option::of(keys()), to in proptest::option::of(keys()),
-                ) {
-                    let (partition, place) = named;
-                    let after = after.map(|(_, place)| (place.collection, place.key));
-                    let from = from.filter(|_| !all).map(|(_, place)| place.key);
-        let to = to.filter(|_| !all).map(|(_, place)| place.key);
-                    let scan = PeerScan {
-                        partition, keyspace: place.keyspace, collection: (!all).then_some(place.collection.clone()),
-                        prefix: prefix.clone().into(), after: after.clone(), reverse, keys_only: false, rows_max: 1, bytes_max: 1,
-                        from: from.clone(), to: to.clone(), summarize: None, subtree: None,
-    further: Vec::new(),
-                    };
-                    let range = RowRange::of(&scan);
-                    for (at, row) in rows {
-                        let position = (row.collection.clone(), row.key.clone());
-                        let is_behind = after.as_ref().is_none_or(|after| if reverse { position < *after } else { position > *after });
-                        let wanted = at == partition && row.keyspace == place.keyspace && is_behind
-                            && (all || row.collection == place.collection) && row.key.starts_with(&prefix)
-                            && from.as_ref().is_none_or(|from| row.key >= *from) && to.as_ref().is_none_or(|to| row.key < *to);
-                        let key = RowKey::new(at, &row);
-                        let inside = std::ops::RangeBounds::contains(&range.bounds(), &key) && range.accepts(&key);
-                        prop_assert_eq!(inside, wanted);
-                    }
-                }
+        #[test]
+        fn any_bytes_decode_to_a_key_or_none(bytes in proptest::collection::vec(prop_oneof![Just(0u8), Just(0xff), any::<u8>()], 0..40)) {
+            if let Some(key) = RowKey::decode(&bytes) {
+                prop_assert_eq!(RowKey::new(key.partition(), &key.place()), key);
             }
+        }
+
+        #[test]
+        fn a_range_has_exactly_the_rows_that_the_scan_requests(
+            rows in proptest::collection::vec(keys(), 0..20), named in keys(), all in any::<bool>(),
+            prefix in proptest::collection::vec(any::<u8>(), 0..2), after in proptest::option::of(keys()), reverse in any::<bool>(),
+            from in proptest::option::of(keys()), to in proptest::option::of(keys()),
+        ) {
+            let (partition, place) = named;
+            let after = after.map(|(_, place)| (place.collection, place.key));
+            let from = from.filter(|_| !all).map(|(_, place)| place.key);
+            let to = to.filter(|_| !all).map(|(_, place)| place.key);
+            let scan = PeerScan {
+                partition, keyspace: place.keyspace, collection: (!all).then_some(place.collection.clone()),
+                prefix: prefix.clone().into(), after: after.clone(), reverse, keys_only: false, rows_max: 1, bytes_max: 1,
+                from: from.clone(), to: to.clone(), summarize: None, subtree: None, further: Vec::new(),
+            };
+            let range = RowRange::of(&scan);
+            for (at, row) in rows {
+                let position = (row.collection.clone(), row.key.clone());
+                let is_behind = after.as_ref().is_none_or(|after| if reverse { position < *after } else { position > *after });
+                let wanted = at == partition && row.keyspace == place.keyspace && is_behind
+                    && (all || row.collection == place.collection) && row.key.starts_with(&prefix)
+                    && from.as_ref().is_none_or(|from| row.key >= *from) && to.as_ref().is_none_or(|to| row.key < *to);
+                let key = RowKey::new(at, &row);
+                let inside = std::ops::RangeBounds::contains(&range.bounds(), &key) && range.accepts(&key);
+                prop_assert_eq!(inside, wanted);
+            }
+        }
+    }
 }

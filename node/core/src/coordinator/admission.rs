@@ -29,6 +29,7 @@ use super::{
     Call, ClusterView, Coordinator, Effect, GroupCall, OP_BYTES, OVERLOADED, Origin, ReplySlot,
 };
 use crate::admission::{Account, QUANTUM_BYTES, WatchDemand};
+use crate::quorum::OpId;
 use crate::quorum::op::Op;
 use crate::quorum::validate;
 use crate::task::batch::Batch;
@@ -229,11 +230,17 @@ impl<T: Copy> Coordinator<T> {
 
     /// Returns the error for a read that belongs to a batch whose response is full.
     fn refusal_of_batch(&self, origin: Origin) -> Option<RequestError> {
-        let parent = self.tasks.get(&origin.task()?)?;
+        self.batch_of(origin)?.1.refuses_reads()
+    }
+
+    /// Returns the batch of which a request is a part.
+    pub(super) fn batch_of(&self, origin: Origin) -> Option<(OpId, &Batch)> {
+        let id = origin.task()?;
+        let parent = self.tasks.get(&id)?;
         if let Task::Batch(batch) = &parent.task {
-            batch.refuses_reads()
+            Some((id, batch))
         } else {
-            self.refusal_of_batch(parent.reply.origin)
+            self.batch_of(parent.reply.origin)
         }
     }
 

@@ -10,9 +10,8 @@ use shoal_protocol::peer::NAMED_KEYS_MAX;
 use shoal_protocol::time::Instant;
 
 use super::{ClusterView, Coordinator, Effect, OpId, Origin, ReplySlot, RunningOp, Step};
-use crate::quorum::gather::{AgreedCopy, Gather};
+use crate::quorum::gather::{AgreedCopy, GATHERED_COUNT_MIN, Gather};
 use crate::quorum::op::Op;
-use crate::task::Task;
 
 /// The reads that have not started.
 #[derive(Debug, Default)]
@@ -32,7 +31,7 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         if let Some(RunningOp { op: Op::Read(read), origin: Some(origin), .. }) = self.ops.get(&id)
-            && let Some(batch) = self.long_batch_of(*origin)
+            && let Some(batch) = self.gathering_batch_of(*origin)
             && let Some(keyspace) = read.gathering_keyspace()
         {
             self.held_reads.reads.entry((batch, keyspace)).or_default().push(id);
@@ -42,15 +41,9 @@ impl<T: Copy> Coordinator<T> {
         self.step(cluster, id, out, Op::start);
     }
 
-    /// Returns the batch that a request serves, if that has enough items for a gather.
-    fn long_batch_of(&self, origin: Origin) -> Option<OpId> {
-        let id = origin.task()?;
-        let parent = self.tasks.get(&id)?;
-        if let Task::Batch(batch) = &parent.task {
-            (batch.items_count() >= GATHERED_COUNT_MIN).then_some(id)
-        } else {
-            self.long_batch_of(parent.reply.origin)
-        }
+    /// Returns the batch that a request serves, if the reads of that batch are gathered.
+    fn gathering_batch_of(&self, origin: Origin) -> Option<OpId> {
+        self.batch_of(origin).filter(|(_, batch)| batch.gathers_reads).map(|(id, _)| id)
     }
 
     /// Starts gathers for all reads that were held back.
@@ -77,6 +70,8 @@ impl<T: Copy> Coordinator<T> {
         let keys: Vec<_> = reads.iter().filter_map(key_of).collect();
         let first =
             self.ops.get(&keys.first()?.read).filter(|_| keys.len() >= GATHERED_COUNT_MIN)?;
+        let deadline =
+            keys.iter().filter_map(|key| Some(self.ops.get(&key.read)?.deadline)).min()?;
 
         let gather = Gather::new(keys);
         let mut reservation = first.reservation.account().reservation();
@@ -84,7 +79,7 @@ impl<T: Copy> Coordinator<T> {
             return None;
         }
         let reply = ReplySlot { origin: Origin::Detached, caller: first.caller, reservation };
-        Some(self.insert(cluster, reply, first.deadline, Op::Gather(Box::new(gather))))
+        Some(self.insert(cluster, reply, deadline, Op::Gather(Box::new(gather))))
     }
 
     /// Starts the reads of a gather that has ended.
@@ -115,7 +110,3 @@ impl<T: Copy> Coordinator<T> {
         });
     }
 }
-
-/// Fewest reads that are gathered. Guess. A gather passes through a reader thread at each replica,
-/// which a single read of a cached row does not.
-const GATHERED_COUNT_MIN: usize = 8;

@@ -36,6 +36,9 @@ impl<T: Copy> Coordinator<T> {
 
         // Find the request of which the operation is a part.
         let mut origin = entry.origin;
+        if let Op::Gather(gather) = &entry.op {
+            origin = gather.first_read().and_then(|read| self.ops.get(&read)?.origin);
+        }
         while let Some(Origin::Task { id, .. }) = origin {
             let Some(running) = self.tasks.get_mut(&id) else {
                 origin = self.ops.get(&id).and_then(|scan| scan.origin);

@@ -28,6 +28,7 @@ use crate::cluster::ring::Rings;
 
 mod blind_writes;
 mod confirmed_rows;
+mod gathering;
 mod invariants;
 mod large_objects;
 mod lasting_values;

@@ -458,7 +458,7 @@ mod tests {
             level: None,
         });
         rig.handle(request(HOG, ClientRequest::Batch(vec![get; 1_000])));
-        assert!(rig.node.is_behind() && (32..100).contains(&rig.node.coordinator.in_flight()));
+        assert!(rig.node.is_behind() && (32..100).contains(&rig.node.replica.waiting_count()));
     }
 
     #[test]

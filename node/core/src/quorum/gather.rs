@@ -75,7 +75,10 @@ impl Gather {
 
         let asked = self.requests.values().map(|(node, _)| *node);
         let work = TIME_PER_KEY * u32::try_from(self.keys.len()).unwrap_or(u32::MAX);
-        cx.wake_at(cx.cluster.after_crossing(asked) + cx.hedge.delay() + work);
+        // After a slow replica, the reads need time to ask another one.
+        let now = cx.cluster.now.instant;
+        let latest = now + cx.deadline.since(now) / 2;
+        cx.wake_at(latest.min(cx.cluster.after_crossing(asked) + cx.hedge.delay() + work));
         self.is_finished = self.requests.is_empty();
         Step::Pending
     }
@@ -112,6 +115,17 @@ impl Gather {
         Step::Pending
     }
 
+    /// Ends the gather at the first deadline of its reads. The others may have more time.
+    pub(crate) const fn expired(&mut self) -> Step {
+        self.is_finished = true;
+        Step::Pending
+    }
+
+    /// Returns one of the reads.
+    pub(crate) fn first_read(&self) -> Option<OpId> {
+        self.keys.first().map(|key| key.read)
+    }
+
     pub(crate) const fn is_finished(&self) -> bool {
         self.is_finished
     }
@@ -145,6 +159,9 @@ impl GatheredKey {
     }
 }
 
+/// Fewest keys that share a request. Guess. Such a request passes through a reader thread at each
+/// replica, which a single read of a cached row does not.
+pub(crate) const GATHERED_COUNT_MIN: usize = 8;
 /// Bytes of an average object, for which a gather has room. Guess: most documents are smaller. Keys
 /// beyond that room take reads of their own; more room would let fewer batches share a link.
 pub(crate) const OBJECT_BYTES: usize = 8 << 10;

@@ -205,8 +205,7 @@ impl Op {
             Self::Watch(watch) => watch.expired(cx),
             Self::Changes(listing) => listing.expired(cx),
             Self::Proposing(proposing) => proposing.give_up(),
-            // Its reads have the same deadline.
-            Self::Gather(_) => Step::Pending,
+            Self::Gather(gather) => gather.expired(),
         }
     }
 

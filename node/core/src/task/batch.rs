@@ -5,11 +5,14 @@
 //! beyond that are refused, and the client can repeat them. From then on, reads that have not
 //! started are refused without asking a replica.
 
+use std::collections::BTreeSet;
+
 use shoal_protocol::client::{BatchItem, ClientResponse};
 use shoal_protocol::error::RequestError;
 
 use super::groups::{NO_ROW, Validity};
 use super::{RequestResult, TaskContext};
+use crate::quorum::gather::GATHERED_COUNT_MIN;
 use crate::quorum::size::result_bytes;
 
 /// The results of a batch so far.
@@ -25,12 +28,19 @@ pub(crate) struct Batch {
     /// The results that the caller may see as the member of a group, each with the time for which
     /// that check holds.
     limited: Vec<(usize, Validity)>,
+    /// Whether the reads share their requests to replicas. They then end in any order, so the items
+    /// of a batch that names a key twice could overtake each other.
+    pub(crate) gathers_reads: bool,
 }
 
 impl Batch {
     pub(crate) fn new(items: Vec<BatchItem>) -> Self {
         let results = vec![Err(RequestError::Unknown { acked: 0, needed: 1 }); items.len()];
-        Self { missing: items.len(), items, results, bytes: 0, full: None, limited: Vec::new() }
+        let mut places = BTreeSet::new();
+        let gathers_reads = items.len() >= GATHERED_COUNT_MIN
+            && items.iter().all(|item| places.insert(item.place()));
+        let missing = items.len();
+        Self { items, results, missing, bytes: 0, full: None, limited: Vec::new(), gathers_reads }
     }
 
     pub(super) fn start(&mut self, cx: &mut TaskContext<'_>) {
@@ -74,10 +84,6 @@ impl Batch {
             }
             cx.respond(Ok(ClientResponse::Batch(std::mem::take(&mut self.results))));
         }
-    }
-
-    pub(crate) const fn items_count(&self) -> usize {
-        self.results.len()
     }
 
     /// Notes until when the result at `index` may be sent.

@@ -123,6 +123,13 @@ impl FirstEntries {
         })
     }
 
+    /// Returns to an earlier `searched_count`.
+    pub(crate) const fn reset_searched_count(&mut self, count: u32) {
+        if let Some(search) = &mut self.by_key {
+            search.searched_count = count;
+        }
+    }
+
     /// Returns `IndexPage::searched_count`.
     pub(crate) fn searched_count(&self) -> u32 {
         self.by_key.as_ref().map_or(0, |search| search.searched_count)

@@ -17,6 +17,7 @@ use shoal_protocol::watch::{Changes, ShownRow};
 use shoal_storage::invariants::Violation;
 
 use super::{ChangePoll, PollKind, PollStage};
+use crate::quorum::gather::GATHERED_COUNT_MIN;
 use crate::quorum::tally::{QuorumVerdict, Tally};
 use crate::quorum::watch::TRANSIT;
 use crate::quorum::watch::cursor::WatchCursor;
@@ -76,7 +77,7 @@ impl ChangeReading {
 
     /// Asks all replicas for the keys whose reads have just been opened.
     fn ask(&mut self, cx: &mut OpContext<'_>, owners: &[NodeId], places: Vec<Place>) {
-        if places.len() < NAMED_COUNT_MIN {
+        if places.len() < GATHERED_COUNT_MIN {
             for read in places.iter().filter_map(|place| self.open.get(place)) {
                 for node in owners {
                     read.ask_first(cx, *node);
@@ -85,7 +86,10 @@ impl ChangeReading {
             return;
         }
 
-        let source = owners.iter().find(|node| **node == cx.cluster.me).or(owners.first()).copied();
+        // A replica that has reported a change does not hang.
+        let reporter = self.open.get(&places[0]).and_then(|read| read.reporters.keys().next());
+        let own = owners.iter().find(|node| **node == cx.cluster.me);
+        let source = own.or(reporter).or(owners.first()).copied();
         for place in &places {
             if let Some(read) = self.open.get_mut(place) {
                 read.source = source;
@@ -296,6 +300,3 @@ fn unavailable(cx: &OpContext<'_>, partition: Partition, tally: &Tally) -> Reque
 const CHANGE_BYTES: usize = 200;
 /// Keys read at the same time.
 const OPEN_MAX: usize = 64;
-/// Fewest keys that share a request. Such a request passes through a reader thread at each replica,
-/// which that for a cached row does not.
-const NAMED_COUNT_MIN: usize = 8;

@@ -41,10 +41,12 @@ impl Snapshot {
     ) -> Result<Result<(), LookupError>, StoreFailure> {
         for search in &mut request.searches {
             request.partition = partitions[0];
+            let searched_count = request.found.requested.searched_count();
             match self.search_interleaved(search, partitions, &mut request.found)? {
                 Some(Ok(())) => continue,
                 Some(Err(error)) => return Ok(Err(error)),
-                None => {}
+                // The partitions offer the same entries again.
+                None => request.found.requested.reset_searched_count(searched_count),
             }
 
             for &partition in partitions {
