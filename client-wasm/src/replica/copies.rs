@@ -34,7 +34,9 @@ impl Replica {
         // This page may be a copy itself. What its original has written says nothing of the entries
         // that were made here. Only a copy of this page has them, and its dots follow their time.
         let after = if is_loaded { 0 } else { self.outbox.own_entries_since() };
-        Some(Box::new(CopyCheck { minted: self.minter.minted_in_family(), after }))
+        let minted = self.minter.minted_in_family();
+        // Only renewals in this page can exceed the limit. The next page begins a new family.
+        (minted.len() <= CopyCheck::SESSIONS_MAX).then(|| Box::new(CopyCheck { minted, after }))
     }
 
     /// Handles a write that has waited in the host's store; see `Input::Waited`.

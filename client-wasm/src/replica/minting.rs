@@ -59,6 +59,8 @@ pub(super) struct Minter {
     pub(super) region: String,
     /// Whether the session has refused to bind an operation that a new session could bind.
     needs_renewal: bool,
+    /// The number after which the dots of the session begin.
+    skipped_to: u64,
     /// The sessions of the family that have written, the last one that has written, and the last
     /// one. The latest one comes last.
     past: Vec<PastSession>,
@@ -90,7 +92,11 @@ impl Minter {
             one.last_dot > 0 && one.family == loaded_family
                 || [last, last_writer].contains(&Some(*one))
         });
-        past.drain(..past.len().saturating_sub(CopyCheck::SESSIONS_MAX));
+        // An entry has stayed open for so long that a check cannot list one more session. Any
+        // session that it left out would look like that of a copy.
+        if past.len() >= CopyCheck::SESSIONS_MAX {
+            loaded_family = next_family(loaded_family);
+        }
 
         let family = if has_open_entries { loaded_family } else { seed };
         let correction_ms = stored.correction_ms;
@@ -125,7 +131,8 @@ impl Minter {
     /// Returns the present session as far as it has come.
     fn present(&self) -> Option<PastSession> {
         let session = self.session.as_ref()?;
-        let last_dot = session.last_dot();
+        let has_written = session.last_dot() > self.skipped_to;
+        let last_dot = if has_written { session.last_dot() } else { 0 };
         Some(PastSession { grant: session.grant(), last_dot, family: self.family })
     }
 
@@ -182,6 +189,7 @@ impl Minter {
     pub(super) fn adopt(&mut self, grant: SessionGrant, last_dot: u64) {
         if self.sessions().all(|one| one.grant.actor != grant.actor) {
             self.session.insert(Session::new(grant)).skip_to(last_dot);
+            self.skipped_to = last_dot;
         }
     }
 
@@ -289,6 +297,12 @@ impl Minter {
             Some(_) | None => verdict,
         }
     }
+}
+
+/// Returns the family that follows one whose sessions a check cannot list. It is not random, so
+/// that copies which leave the same family stay related.
+const fn next_family(family: u64) -> u64 {
+    family.wrapping_add(1)
 }
 
 /// Returns `hlc`, or the present time if `hlc` is too far in the future. It then comes from a clock

@@ -244,7 +244,8 @@ impl Browser {
 /// Returns another seed for each page of a test, so that each begins a family of its own.
 fn next_seed() -> u64 {
     thread_local!(static LAST: Cell<u64> = const { Cell::new(0) });
-    LAST.set(LAST.get() + 1);
+    // The numbers in between are for `next_family`.
+    LAST.set(LAST.get() + 100);
     LAST.get()
 }
 

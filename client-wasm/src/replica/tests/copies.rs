@@ -265,3 +265,45 @@ fn a_page_does_not_use_a_session_that_equals_an_earlier_one() {
     browser.settle(&mut server);
     assert_eq!(on_server(&server, &note()), View::Counter(2));
 }
+
+/// Loads a page, and delivers all its writes except those to `stuck`.
+fn load_page(server: &mut Server, browser: &mut Browser, stuck: &Place) {
+    browser.restart(true, 0);
+    browser.connect(server);
+    loop {
+        browser.settle_store();
+        browser
+            .flying
+            .retain(|(_, body)| !matches!(body, DataRequest::Write(write) if write.place == *stuck));
+        if !browser.deliver(server) {
+            return;
+        }
+    }
+}
+
+#[test]
+fn an_entry_that_stays_open_through_many_pages_makes_no_other_write_uncertain() {
+    for does_each_page_write in [false, true] {
+        let (mut server, mut browser) = pair();
+        let stuck = place("other", "stuck");
+        browser.write(&stuck, add(1));
+        browser.write(&note(), add(1));
+        browser.settle_store();
+        for _ in 0..150 {
+            load_page(&mut server, &mut browser, &stuck);
+            if does_each_page_write {
+                browser.write(&place("other", "visits"), add(1));
+                browser.settle_store();
+            }
+        }
+        // A page that has not written leaves no session to list.
+        assert!(does_each_page_write || browser.replica.minter.minted_in_family().len() <= 3);
+
+        browser.disconnect();
+        browser.write(&note(), add(1));
+        browser.restart(true, 0);
+        browser.settle(&mut server);
+        assert_eq!((on_server(&server, &note()), failures(&browser)), (View::Counter(2), vec![]));
+        assert_eq!(on_server(&server, &stuck), View::Counter(1));
+    }
+}

@@ -40,8 +40,8 @@ pub struct CopyCheck {
 }
 
 impl CopyCheck {
-    /// Most sessions that a check lists. A store whose outbox was never empty during more of them
-    /// takes its oldest ones for copies. Guess: each further one adds 15 bytes to a late write.
+    /// Most sessions that a check lists. A store begins a new family before it has more of them.
+    /// Guess: each further one adds 15 bytes to a late write.
     pub const SESSIONS_MAX: usize = 64;
 
     /// Returns whether a key with this `context` has a write of a copy.
