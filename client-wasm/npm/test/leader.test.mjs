@@ -260,3 +260,29 @@ test('a thousand parked and rejected writes are not reported a thousand times', 
   assert.deepEqual([parked, last, leader.status.pending], [1000, 1000, 1000]);
   assert.ok(listed < 10_000, `${listed}`);
 });
+
+for (const [what, firstRead] of [
+  ['is slow', (read) => new Promise((resolve) => setTimeout(resolve, 1000)).then(read)],
+  ['fails', () => Promise.reject(new Error('unreadable'))],
+]) {
+  test(`if the first read of the inbox ${what}, an inherited write keeps its family`, async (t) => {
+    const store = new MemoryStore();
+    await store.post({ tab: 'earlier', write: { id: 1 } });
+    t.mock.method(store, 'posted', () => firstRead(() => store.posted(0)), { times: 1 });
+    const [leader, pass, engine] = start(t, undefined, { store });
+
+    // The engine chooses the family of a session when it makes the hello.
+    let family = 'new';
+    const hellos = [];
+    const writes = [];
+    engine.opened = () => (hellos.push(family), [['welcomed']]);
+    engine.waited = (isInherited) => (isInherited && (family = 'loaded'), []);
+    engine.write = () => (writes.push(family), []);
+    await pass(0);
+    assert.equal(leader.status.state, 'online');
+
+    await pass(2);
+    assert.deepEqual([hellos, writes], [['new', 'loaded'], ['loaded']]);
+    assert.equal(leader.status.state, 'online');
+  });
+}

@@ -66,7 +66,8 @@ export class Leader {
 
   // `last`: the last key that was read. `taken`: the keys that the next commit removes, because the
   // engine has their writes. `isReading`: whether a read is running. `hasMore`: whether another one
-  // must follow it. `timer`: for the next read after a failed one.
+  // must follow it. `timer`: for the next read after a failed one. `wasRead`: whether a read has
+  // succeeded.
   #inbox = { last: 0, taken: [] };
   // The key and the write of the inbox that the engine takes now.
   #taking;
@@ -362,7 +363,20 @@ export class Leader {
       clearTimeout(inbox.timer);
       inbox.timer = setTimeout(() => this.#isStopped || this.#takeInbox(), INBOX_PAUSE_MS);
     });
-    if (posted) this.#problems.inbox = null;
+    if (this.#isStopped) return;
+
+    // Writes of an earlier page must be bound in its family of sessions, as in a copy of the
+    // profile. A hello that was sent already may have asked for another family.
+    const isFirst = !inbox.wasRead;
+    const isInherited = ({ tab, failure }) => isFirst && !failure && tab !== this.#term.tab;
+    if (posted?.some(([, record]) => isInherited(record))) {
+      if (this.#connection.link) this.#connection.present();
+      this.#perform(this.#engine.waited(true));
+    }
+    if (posted) {
+      this.#problems.inbox = null;
+      inbox.wasRead = true;
+    }
 
     const ids = new Set();
     for (const [key, record] of posted ?? []) {
@@ -375,9 +389,8 @@ export class Leader {
       ids.add(record.write.id);
 
       // A copy of the profile may have a write of an earlier page, or get one that stays parked.
-      const isInherited = !!this.#early && record.tab !== this.#term.tab;
-      const hasWaited = isInherited || this.#parking.lacks(record.write.keyspace);
-      if (hasWaited && !record.failure) this.#perform(this.#engine.waited(isInherited));
+      const hasWaited = isInherited(record) || this.#parking.lacks(record.write.keyspace);
+      if (hasWaited && !record.failure) this.#perform(this.#engine.waited(false));
     }
 
     inbox.isReading = false;
