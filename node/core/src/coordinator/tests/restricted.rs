@@ -1,6 +1,6 @@
 //! Each kind of write from a caller that may only create.
 
-use shoal_protocol::client::{OfflineTerms, Operate, OperateOnCopy};
+use shoal_protocol::client::{CopyCheck, OfflineTerms, Operate, OperateOnCopy};
 use shoal_protocol::time::Day;
 
 use super::*;
@@ -178,5 +178,24 @@ fn a_create_is_neither_a_restore_nor_the_delete_of_an_expiring_keyspace() {
         );
         read(&mut scene, &held);
         assert_eq!(refusal(&scene), Some("forbidden"), "{}", scene.trace);
+    }
+}
+
+fn checked_write(minted: Vec<Dot>) -> DataRequest {
+    let copy_check = Some(Box::new(CopyCheck { minted, after: 0 }));
+    DataRequest::Write(client::Write { copy_check, ..bound(put(1).encode()) })
+}
+
+#[test]
+fn a_copy_check_tells_a_creator_only_of_its_own_family() {
+    for (family, expected) in [(SESSION.0, "conflict"), (!SESSION.0, "forbidden")] {
+        let dot = Dot { actor: Actor::in_family(20_000, family, 77), n: 1 };
+        let mint = Mint { dot, prev: 0, hlc: Hlc(1), total: None };
+        let held = bind(&weak_put().operation, &mint, &Object::default()).unwrap();
+
+        let mut scene = Scene::new();
+        start(&mut scene, checked_write(vec![Dot { n: 0, ..dot }]));
+        read(&mut scene, &held);
+        assert_eq!(refusal(&scene), Some(expected), "{}", scene.trace);
     }
 }

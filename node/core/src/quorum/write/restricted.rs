@@ -43,6 +43,12 @@ impl Write {
     ) -> Result<(), RequestError> {
         let info = validate::keyspace(cluster, self.place.keyspace)?;
 
+        // This client may be unable to read the key. A check that listed the sessions of others
+        // would tell it who has written there.
+        if let Payload::Bound { copy_check: Some(check), .. } = &mut self.content.payload {
+            check.minted.retain(|dot| dot.actor.is_related_to(session));
+        }
+
         // The *reach* of a write is all events that it names, and could therefore remove.
         let reach = match &self.content.payload {
             Payload::Bound { delta, .. } => Some(decode(delta)?.reach()),
