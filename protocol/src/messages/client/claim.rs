@@ -40,18 +40,17 @@ pub struct CopyCheck {
 }
 
 impl CopyCheck {
-    /// Most sessions that a check lists. A store begins a new family before it has more of them.
+    /// Most sessions that a check lists. Nodes refuse more, so a store begins a new family first.
     /// Guess: each further one adds 15 bytes to a late write.
     pub const SESSIONS_MAX: usize = 64;
 
     /// Returns whether a key with this `context` has a write of a copy.
     #[must_use]
     pub fn finds_copy_in(&self, context: &Context) -> bool {
-        let minted = &self.minted[self.minted.len().saturating_sub(Self::SESSIONS_MAX)..];
         context.ranges().any(|(actor, _, last)| {
             last > self.after
-                && minted.iter().any(|own| own.actor.is_related_to(actor))
-                && !minted.iter().any(|own| own.actor == actor && last <= own.n)
+                && self.minted.iter().any(|own| own.actor.is_related_to(actor))
+                && !self.minted.iter().any(|own| own.actor == actor && last <= own.n)
         })
     }
 }

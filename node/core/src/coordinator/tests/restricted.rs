@@ -199,3 +199,13 @@ fn a_copy_check_tells_a_creator_only_of_its_own_family() {
         assert_eq!(refusal(&scene), Some(expected), "{}", scene.trace);
     }
 }
+
+#[test]
+fn a_copy_check_with_too_many_sessions_is_refused() {
+    let max = CopyCheck::SESSIONS_MAX;
+    for (count, expected) in [(max, None), (max + 1, Some("bad_request"))] {
+        let mut scene = Scene::new();
+        scene.start(checked_write(vec![Dot { actor: SESSION, n: 1 }; count]));
+        assert_eq!(refusal(&scene), expected, "{}", scene.trace);
+    }
+}

@@ -6,7 +6,7 @@
 
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Context;
-use shoal_protocol::client::{self, KeyspaceInfo, QuorumMode, check_contexts};
+use shoal_protocol::client::{self, CopyCheck, KeyspaceInfo, QuorumMode, check_contexts};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::object::Object;
@@ -35,6 +35,12 @@ impl Write {
         // Check all that can be checked without the stored object.
         let info = validate::keyspace(cluster, write.place.keyspace)?;
         check_contexts(&write.contexts)?;
+        if let Some(check) = &write.copy_check
+            && check.minted.len() > CopyCheck::SESSIONS_MAX
+        {
+            let reason = format!("a copy check lists at most {} sessions", CopyCheck::SESSIONS_MAX);
+            return Err(RequestError::BadRequest { reason });
+        }
         let mut delta = validate::delta(cluster, session, &write)?;
         info.spec.check_delta(&delta)?;
         let has_value = delta.has_value();
