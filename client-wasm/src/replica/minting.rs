@@ -200,9 +200,12 @@ impl Minter {
         self.needs_renewal = false;
     }
 
-    /// Forgets the past sessions, because they are of another cluster or another user.
+    /// Forgets the past sessions, because they are of another cluster or another user. Their family
+    /// ends, or their dots would look like those of a copy when that user returns.
     pub(super) fn forget_past(&mut self) {
         self.past.clear();
+        self.family = next_family(self.family);
+        self.loaded_family = next_family(self.loaded_family);
     }
 
     /// Returns the dots of `context` that this replica knows to have minted.

@@ -307,3 +307,18 @@ fn an_entry_that_stays_open_through_many_pages_makes_no_other_write_uncertain() 
         assert_eq!(on_server(&server, &stuck), View::Counter(1));
     }
 }
+
+#[test]
+fn the_writes_of_forgotten_sessions_are_not_taken_for_those_of_a_copy() {
+    let (mut server, mut browser) = pair();
+    browser.write(&note(), add(1));
+    browser.settle(&mut server);
+    browser.disconnect();
+    browser.write(&note(), add(1));
+    browser.restart(true, 0);
+
+    // A hello with the token of another user is refused. Then the first user is back.
+    browser.give(Input::SessionRefused);
+    browser.settle(&mut server);
+    assert_eq!((on_server(&server, &note()), failures(&browser)), (View::Counter(2), vec![]));
+}
