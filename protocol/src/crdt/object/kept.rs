@@ -48,7 +48,7 @@ impl Object {
     pub fn written_context(&self) -> Context {
         let mut written = self.context.clone();
         if !self.gone.is_empty()
-            && let Some(noted) = self.gone.get(&note_spot())
+            && let Some(noted) = self.gone.get(&kept_note_spot())
         {
             written.join(noted);
         }
@@ -81,7 +81,7 @@ impl Object {
     pub(super) fn note_seen(&mut self, dots: &Context) {
         let unnamed = dots.minus(&self.context);
         if !unnamed.is_empty() {
-            self.gone.add(&note_spot(), &unnamed);
+            self.gone.add(&kept_note_spot(), &unnamed);
         }
     }
 
@@ -194,7 +194,7 @@ fn includes_ended(body: &Body, day: Day) -> bool {
 }
 
 /// Returns the place of notes: the set of the marker, which is only ever a register.
-fn note_spot() -> Spot {
+fn kept_note_spot() -> Spot {
     Spot { path: vec![MARKER_FIELD.into()], part: Part::Type(TypeTag::Set) }
 }
 

@@ -32,7 +32,7 @@ impl Object {
             }
         }
         if !note.is_empty() {
-            self.gone.add(&note_spot(), &note);
+            self.gone.add(&unread_note_spot(), &note);
         }
         !note.is_empty()
     }
@@ -40,13 +40,13 @@ impl Object {
     /// Returns whether this delta or hint has such a note.
     #[must_use]
     pub fn has_unread_values(&self) -> bool {
-        !self.gone.is_empty() && self.gone.get(&note_spot()).is_some()
+        !self.gone.is_empty() && self.gone.get(&unread_note_spot()).is_some()
     }
 
     /// Replaces the note of this delta by the removal of the edits that must not apply to its
     /// unread values at a replica that has `current`.
     pub fn remove_edits_taken_up(&mut self, current: &Self, conflict: Conflict) {
-        let Some(note) = self.gone.get(&note_spot()).cloned() else { return };
+        let Some(note) = self.gone.get(&unread_note_spot()).cloned() else { return };
         self.gone.settle(&note);
 
         let unread: Vec<Dot> =
@@ -125,7 +125,7 @@ const fn noted(dot: Dot) -> Dot {
 }
 
 /// Returns the place of the note: the flag of the marker, which is only ever a register.
-fn note_spot() -> Spot {
+fn unread_note_spot() -> Spot {
     Spot { path: vec![MARKER_FIELD.into()], part: Part::Type(TypeTag::Flag) }
 }
 
