@@ -157,8 +157,8 @@ fn expiry(entry: &Entry) -> Option<WallTime> {
 
 /// Most emptied siblings in one field. More would come to count against the limit of siblings.
 const EMPTIED_SIBLINGS_MAX: usize = 64;
-/// The content type of an emptied value. Of two values under one dot a merge keeps the greater one,
-/// and this name sorts after all registered media types. So an emptied value wins.
+/// The content type of an emptied value. It sorts after all registered media types, so a merge
+/// prefers an emptied value to its original. A form that ends later still wins (`Entry::cmp`).
 const EMPTIED: &str = "~";
 
 #[cfg(test)]
