@@ -272,9 +272,9 @@ fn load_page(server: &mut Server, browser: &mut Browser, stuck: &Place) {
     browser.connect(server);
     loop {
         browser.settle_store();
-        browser
-            .flying
-            .retain(|(_, body)| !matches!(body, DataRequest::Write(write) if write.place == *stuck));
+        browser.flying.retain(
+            |(_, body)| !matches!(body, DataRequest::Write(write) if write.place == *stuck),
+        );
         if !browser.deliver(server) {
             return;
         }
