@@ -151,12 +151,14 @@ impl NumberedTask {
                 // No replica can be read. A context shows the session's last number, but neither
                 // its totals nor what to remove.
                 let known = Object::of_context(self.seen(cx)?.unwrap_or_default());
-                let needs_totals =
-                    self.number > 1 && !self.operate.operation.additions().is_empty();
+                let operation = &self.operate.operation;
+                let needs_totals = self.number > 1 && !operation.additions().is_empty()
+                    || validate::seen_totals(self.operate.context.as_ref())?
+                        .is_some_and(|totals| totals.are_included_by(operation));
                 let removes = if self.operate.context.is_some() {
                     self.is_removal()
                 } else {
-                    self.operate.operation.has_removal()
+                    operation.has_removal()
                 };
                 if needs_totals || removes || self.numbered(cx, None).is_repetition(&known) {
                     return Err(error);

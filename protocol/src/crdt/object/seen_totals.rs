@@ -18,7 +18,7 @@ use crate::id::Actor;
 use crate::object::body::Body;
 use crate::object::counter::{Cell, Counter};
 use crate::object::join::DotStore;
-use crate::object::{Object, Path, Totals};
+use crate::object::{Object, Operation, Path, Totals, TypeTag};
 
 /// What the holder of a context knows of the counters of its key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +65,16 @@ impl SeenTotals {
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.counters.is_empty()
+    }
+
+    /// Returns whether `operation` writes a number where the read has shown additions. That number
+    /// must include them (`included.rs`), which needs the stored object: these totals have no seal.
+    #[must_use]
+    pub fn are_included_by(&self, operation: &Operation) -> bool {
+        operation.parts().into_iter().any(|(path, part)| {
+            part.value().is_some_and(|value| value.resembled_type() == Some(TypeTag::Counter))
+                && self.counters.iter().any(|(at, _)| *at == path)
+        })
     }
 
     /// Encodes the totals of the actors in `seen`. All others have ended, so theirs do not change.
@@ -135,7 +145,7 @@ impl SeenTotals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::object::{Numbered, Operation, merge};
+    use crate::object::{Numbered, merge};
     use crate::time::WallTime;
 
     const NOW: WallTime = WallTime(5);

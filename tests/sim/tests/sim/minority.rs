@@ -3,11 +3,13 @@
 
 use shoal_client::session::{Intent, Observed};
 use shoal_core::rules::Rule;
-use shoal_protocol::client::{DataRequest, Get, KeyspaceKind, KeyspaceSpec, Operate, QuorumMode};
+use shoal_protocol::client::{
+    ClientResponse, DataRequest, Get, KeyspaceKind, KeyspaceSpec, Operate, QuorumMode,
+};
 use shoal_protocol::conditional::Change;
 use shoal_protocol::document::{Document, merge_patch, whole_write};
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
-use shoal_protocol::object::{Conflict, Element, Operation, Patch, Value, View};
+use shoal_protocol::object::{Conflict, Element, Operation, Patch, SeenTotals, Value, View};
 use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::faults::Act::{self, Boot, Crash, Mount, Snapshot};
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
@@ -261,4 +263,52 @@ fn after_unread_writes(conflict: Conflict) -> Vec<String> {
         Document::of(&object.view(Conflict::Lww, WallTime(0))).unwrap().json
     };
     keys.into_iter().map(latest).collect()
+}
+
+#[test]
+fn a_number_that_is_put_back_while_its_replica_is_down_gets_no_addition_twice() {
+    let mut stage = Stage::new(3);
+    let spec = KeyspaceSpec {
+        class: ReplicationClass::new(1, 1, 1),
+        kind: KeyspaceKind::merging(Conflict::Lww),
+        ..USUAL
+    };
+    let app = stage.create_as("app", spec.with_quorum(QuorumMode::Sloppy));
+    let sale = vec![(vec!["stock".to_owned()], Operation::CounterAdd { by: -3 })];
+    let sale = Operation::Patch(Patch::new(sale).unwrap());
+
+    let mut puts = Vec::new();
+    for key in 0..12 {
+        stage.operate(0, app, key, whole_write(r#"{"stock":10}"#).unwrap()).unwrap();
+        stage.operate(0, app, key, sale.clone()).unwrap();
+        let place = Stage::place(app, key);
+        let get = Get { place: place.clone(), r: None, min_ctx: None, level: None };
+        let Ok(ClientResponse::Got(got)) = stage.send(0, DataRequest::Get(get)) else { panic!() };
+        let totals = SeenTotals::of(&stage.read_through(0, app, key).unwrap());
+        let put = Operate {
+            place,
+            operation: whole_write(r#"{"stock":7}"#).unwrap(),
+            context: Some(got.context.with_totals(&totals)),
+            w: None,
+            quorum: None,
+            level: None,
+            is_lifetime_new: false,
+        };
+        puts.push((key, put));
+    }
+
+    after(&mut stage, &[Crash(1), Crash(2)]);
+    puts.retain(|(key, _)| stage.read_through(0, app, *key).is_err());
+    let operate = Box::new(puts[1].1.clone());
+    let numbered = DataRequest::Numbered { operate, number: 1, is_exact: true };
+    let results = [DataRequest::Operate(puts[0].1.clone()), numbered].map(|put| stage.send(0, put));
+
+    after(&mut stage, &[Boot(1), Boot(2)]);
+    stage.rest();
+    let shown = [puts[0].0, puts[1].0].map(|key| {
+        let object = stage.read_through(0, app, key).unwrap();
+        Document::of(&object.view(Conflict::Lww, WallTime(0))).unwrap().json
+    });
+    assert_eq!(shown, [r#"{"stock":7}"#; 2]);
+    assert_eq!(results.map(|result| result.unwrap_err().code()), ["unavailable"; 2]);
 }

@@ -343,9 +343,10 @@ impl Write {
         cx: &mut OpContext<'_>,
     ) -> Result<(), RequestError> {
         if !self.may_take_effect()
-            && let Payload::Unbound { operation, observed, offline: None, .. } =
+            && let Payload::Unbound { operation, observed, offline: None, seen_totals, .. } =
                 &self.content.payload
             && !operation.has_removal()
+            && !seen_totals.as_ref().is_some_and(|totals| totals.are_included_by(operation))
         {
             let (mut delta, author) =
                 cx.hint_authors.bind(cx.cluster, &self.place, operation, observed.as_ref())?;
