@@ -299,7 +299,8 @@ fn a_number_that_is_put_back_while_its_replica_is_down_gets_no_addition_twice() 
 
     after(&mut stage, &[Crash(1), Crash(2)]);
     puts.retain(|(key, _)| stage.read_through(0, app, *key).is_err());
-    let operate = Box::new(puts[1].1.clone());
+    let operation = merge_patch(r#"{"stock":7}"#).unwrap();
+    let operate = Box::new(Operate { operation, ..puts[1].1.clone() });
     let numbered = DataRequest::Numbered { operate, number: 1, is_exact: true };
     let results = [DataRequest::Operate(puts[0].1.clone()), numbered].map(|put| stage.send(0, put));
 
