@@ -51,7 +51,8 @@ impl Conversation {
     /// Returns the first bytes to send.
     #[must_use]
     pub fn hello(
-        (session, claim): (Option<SessionGrant>, SessionClaim),
+        session: Option<SessionGrant>,
+        claim: SessionClaim,
         access_token: Option<String>,
     ) -> Bytes {
         let software = concat!("shoal-client-wasm/", env!("CARGO_PKG_VERSION")).to_owned();
@@ -219,7 +220,7 @@ mod tests {
     #[test]
     fn a_page_asks_for_receipts_and_reads_on_after_them() {
         let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
-        frames.buffer().extend_from_slice(&Conversation::hello((None, SessionClaim::InUse), None));
+        frames.buffer().extend_from_slice(&Conversation::hello(None, SessionClaim::InUse, None));
         let hello: ClientHello =
             codec::decode(&frames.next_frame().unwrap().unwrap().body).unwrap();
         assert!(hello.features.contains(Features::PROGRESS));

@@ -218,10 +218,8 @@ impl Tab {
         self.opened_at = now.instant;
         self.has_token = access_token.is_some();
         self.conversation = Some(Conversation::default());
-        out.push(Action::Send(Conversation::hello(
-            self.replica.session(self.replica.time(now.wall)),
-            access_token,
-        )));
+        let (session, claim) = self.replica.session(self.replica.time(now.wall));
+        out.push(Action::Send(Conversation::hello(session, claim, access_token)));
     }
 
     /// Ends the conversation, because the connection ended or could not be opened.

@@ -47,8 +47,9 @@ impl Server {
     pub(super) fn welcome(
         &mut self,
         wall: WallTime,
-        (session, claim): (Option<SessionGrant>, SessionClaim),
+        presented: (Option<SessionGrant>, SessionClaim),
     ) -> Option<SessionGrant> {
+        let (session, claim) = presented;
         let SessionClaim::New(family) = claim else {
             return session.filter(|grant| self.accepts(wall, *grant));
         };

@@ -1,7 +1,8 @@
 //! Holds back the reads of a batch, so that a `Gather` can ask for their keys together.
 //!
 //! Shape: a batch starts its items one after the other, some of them in later turns on the
-//! processor. The reads that have come together are gathered at the next tick, which is due at once.
+//! processor. The reads that have come together are gathered at the next tick, which is due at
+//! once.
 
 use std::collections::BTreeMap;
 

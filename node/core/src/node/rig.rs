@@ -106,9 +106,14 @@ impl Rig {
                     self.stored(StoreDone::Scanned(nothing));
                 }
                 Effect::Store(StoreEffect::Reads(ReadEffect::Examine(request))) => {
-                    let (id, rows, at) = (request.id, Vec::new(), RowsAt::default());
-                    let nothing =
-                        ScannedRows { id, rows, suspect: None, finished: true, weight: 0, at };
+                    let nothing = ScannedRows {
+                        id: request.id,
+                        rows: Vec::new(),
+                        suspect: None,
+                        finished: true,
+                        weight: 0,
+                        at: RowsAt::default(),
+                    };
                     self.stored(StoreDone::Examined(nothing, shoal_storage::Fanout::default()));
                 }
                 Effect::Store(StoreEffect::Reads(ReadEffect::Partitions)) => {

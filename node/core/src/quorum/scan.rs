@@ -3,8 +3,8 @@
 //! A page is a quorum read of many rows at once: it merges sorted streams from R replicas.
 //!
 //! 1. `selection` checks the request, and `plan` lists the ways to answer it, such as by an index.
-//! 2. A plan has sorted `lists`: the rows of some partitions, or the entries of an index. Each list is
-//!    read from R replicas (`feeds`), and the `walk` merges all lists.
+//! 2. A plan has sorted `lists`: the rows of some partitions, or the entries of an index. Each list
+//!    is read from R replicas (`feeds`), and the `walk` merges all lists.
 //! 3. Replicas first send digests of `ranges` of rows. Where those are equal, the matches that one
 //!    replica has found are the result. Elsewhere `copies` decides on each row from what the
 //!    replicas have sent. The entries of an index come with a digest each.
@@ -59,7 +59,7 @@ use self::plan::QueryPlan;
 use self::reads::{Candidate, ReadRow, Reads};
 use self::results::{Matches, Results};
 use self::selection::{IndexObstacle, Position, Selection};
-use self::walk::{ListWalk, Next, Wanted};
+use self::walk::{ListWalk, Next, PageNeeds};
 use super::{ClusterView, OpContext, Step};
 use crate::rules::Rule;
 
@@ -349,7 +349,7 @@ impl ScanPages {
                 self.reads.wild_count() > 0,
             );
 
-            let wanted = Wanted {
+            let wanted = PageNeeds {
                 rows_count: self.wanted_count().min(self.density.rows_max()),
                 matches_max: (self.selection.scan.limit as usize)
                     .saturating_sub(self.results.len()),

@@ -68,8 +68,9 @@ impl<T: Clone> Replica<T> {
         let object = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(object, &self.limits));
 
-        // Two copies of a browser's store can send one write at the same moment, under two sessions.
-        // Both have passed their coordinators' reads then, and only this replica sees both.
+        // Two copies of a browser's store can send one write at the same moment, under two
+        // sessions. Both have passed their coordinators' reads then, and only this replica sees
+        // both.
         if copy_check.is_some_and(|check| check.finds_copy_in(object.context())) {
             return Err(Refusal::Request(RequestError::WrittenByCopy).into());
         }

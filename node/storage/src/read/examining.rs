@@ -347,8 +347,9 @@ impl RunJoiner<'_> {
         key: RowKey,
         placing: RowPlacing,
         outline: RowOutline,
-        (object, lsn): (Bytes, Lsn),
+        visible: (Bytes, Lsn),
     ) -> ScanRow {
+        let (object, lsn) = visible;
         let examined = self.request.summarizer.examine(placing, outline, &object, &mut self.weight);
         ScanRow { key, object, lsn, examined: Some(examined) }
     }

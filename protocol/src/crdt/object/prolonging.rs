@@ -4,7 +4,8 @@
 //! the cart back for another day. Her put keeps the coupon, which must not vanish at noon.
 //!
 //! Shape: a value ends with its document if both have the same expiry. It gets the new one under
-//! its own dot, and of two forms of one value a merge keeps that which lives longer (`register.rs`).
+//! its own dot, and of two forms of one value a merge keeps that which lives longer
+//! (`register.rs`).
 //! Source: docs/design/data-model.md#values.
 //! Invariant: prolonging is no write. Whatever replaces or removes the value does so in both forms.
 

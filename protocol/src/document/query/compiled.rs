@@ -94,12 +94,12 @@ impl CompiledQuery {
 }
 
 /// A field fails one of its tests.
-struct Unmet;
+struct FailedTest;
 
 impl FieldTests {
     /// Checks the field. For the order field, returns the first term, in the order of the results,
     /// that meets all comparisons.
-    fn check(&self, source: TermSource<'_>, reverse: bool) -> Result<Option<Term>, Unmet> {
+    fn check(&self, source: TermSource<'_>, reverse: bool) -> Result<Option<Term>, FailedTest> {
         let mut first = None::<Term>;
         let mut has_term = false;
         let mut is_excluded = false;
@@ -124,6 +124,6 @@ impl FieldTests {
             || (self.needs_term && !has_term)
             || found.len() < self.required.len()
             || self.tests.contains(&Test::Exists(!exists));
-        if is_unmet { Err(Unmet) } else { Ok(first) }
+        if is_unmet { Err(FailedTest) } else { Ok(first) }
     }
 }

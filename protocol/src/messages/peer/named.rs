@@ -67,6 +67,6 @@ impl NamedKeys {
 }
 
 /// Most keys of a request. Guess: reading them takes less than a millisecond in the cache. With
-/// more, other reads would wait longer behind one on a cold disk; with fewer, a batch would take more
-/// requests.
+/// more, other reads would wait longer behind one on a cold disk; with fewer, a batch would take
+/// more requests.
 pub const NAMED_KEYS_MAX: usize = 256;

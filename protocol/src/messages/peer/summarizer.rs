@@ -9,8 +9,8 @@
 //! one in 64. So replicas that differ in a row agree on the ranges around it, and a store can take
 //! the sum of the rows between two ends from that tree.
 //! Source: docs/design/queries.md#digests-of-ranges.
-//! Invariant: the digest of a range covers both of its bounds, and every requested row between them,
-//! also a deleted one.
+//! Invariant: the digest of a range covers both of its bounds, and every requested row between
+//! them, also a deleted one.
 
 use std::borrow::Cow;
 
@@ -91,8 +91,8 @@ pub struct PageRun<'a> {
     pub collection: Cow<'a, [u8]>,
     /// The key of its last row.
     pub key: &'a [u8],
-    /// That row's canonical bytes. They may be empty unless `Summarizer::needs_object` has asked for
-    /// them.
+    /// That row's canonical bytes. They may be empty unless `Summarizer::needs_object` has asked
+    /// for them.
     pub object: &'a Bytes,
     /// The result of `Summarizer::examine`.
     pub examined: ExaminedRun,

@@ -170,8 +170,8 @@ impl Node {
     }
 }
 
-/// Returns the bits that name a family. They are a keyed hash, because actors are public: a client that
-/// could choose them would make the late writes of others look like those of copies.
+/// Returns the bits that name a family. They are a keyed hash, because actors are public: a client
+/// that could choose them would make the late writes of others look like those of copies.
 fn family_bits(key: &SessionKey, secret: u64, principal: &Principal) -> u64 {
     // The key also proves sessions, so the input must differ from that of `mac`.
     let mut hasher = blake3::Hasher::new_keyed(&blake3::derive_key("shoal session family", &key.0));

@@ -1,7 +1,7 @@
 //! The lists of a plan, and the requests for them.
 //!
-//! A *list* is a sorted sequence that the walk reads from a quorum: the rows or the index entries of
-//! all partitions with the same replicas, or one row that a query names. On 24 nodes that still
+//! A *list* is a sorted sequence that the walk reads from a quorum: the rows or the index entries
+//! of all partitions with the same replicas, or one row that a query names. On 24 nodes that still
 //! gives about 200 lists, so the walk of an index first tries one list for each node (`Grouping`).
 //!
 //! A list takes several responses, and writes go on between them. A row would be missed if it moved
@@ -252,7 +252,8 @@ fn by_replicas(
 /// Regroups the lists of an index, each with the replicas that would be asked for it, into one list
 /// for each of these nodes.
 ///
-/// That is sound because the entries of replicas are united, and only those of one key are compared.
+/// That is sound because the entries of replicas are united, and only those of one key are
+/// compared.
 pub(super) fn by_node(me: NodeId, lists: &[Feeds]) -> Vec<List> {
     let readers_max =
         if Rule::QuorumOfNodesListsEachPartition.is_broken() { 1 } else { usize::MAX };

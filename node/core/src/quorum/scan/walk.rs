@@ -90,7 +90,7 @@ struct Progress {
 
 /// What the page still lacks.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted {
+pub(super) struct PageNeeds {
     /// About the rows that it will examine.
     pub(super) rows_count: usize,
     /// The matches that it may take.
@@ -153,7 +153,7 @@ impl ListWalk {
         &mut self,
         cx: &mut OpContext<'_>,
         selection: &Selection,
-        wanted: Wanted,
+        wanted: PageNeeds,
     ) -> Next {
         if self.lists.is_empty() {
             self.begin(cx.cluster, selection);
@@ -173,7 +173,7 @@ impl ListWalk {
         }
         if !self.states.blocked.is_empty() {
             let rows_count = self.plan.probe_max.map_or(wanted.rows_count, |count| count + 1);
-            self.refill(cx, selection, Wanted { rows_count, ..wanted });
+            self.refill(cx, selection, PageNeeds { rows_count, ..wanted });
             return Next::Wait;
         }
         self.hedge_at = None;
@@ -326,8 +326,8 @@ impl ListWalk {
         next
     }
 
-    /// Takes the same entry from the lists of the other nodes. If one that reads its partition lacks
-    /// the entry, that shows as a missing copy.
+    /// Takes the same entry from the lists of the other nodes. If one that reads its partition
+    /// lacks the entry, that shows as a missing copy.
     fn add_other_nodes(&mut self, selection: &Selection, copies: &mut RowCopies, me: NodeId) {
         while self.states.heads.first().is_some_and(|(head, _)| *head == copies.position)
             && let Some((head, at)) = self.states.heads.pop_first()
@@ -361,7 +361,7 @@ impl ListWalk {
     }
 
     /// Asks for more rows where a feed is empty or, among several lists, runs low.
-    fn refill(&mut self, cx: &mut OpContext<'_>, selection: &Selection, wanted: Wanted) {
+    fn refill(&mut self, cx: &mut OpContext<'_>, selection: &Selection, wanted: PageNeeds) {
         self.hedge_at.get_or_insert(cx.cluster.now.instant + HEDGE_DELAY);
         let reads_ahead = self.lists.len() > 1;
         let mut by_node: BTreeMap<NodeId, Vec<(usize, ListRequest)>> = BTreeMap::new();
@@ -455,15 +455,16 @@ impl ListWalk {
         }
     }
 
-    /// Returns what one replica of a list is to send: the list's even share of the page, and more in
-    /// proportion to what it has given so far.
+    /// Returns what one replica of a list is to send: the list's even share of the page, and more
+    /// in proportion to what it has given so far.
     fn portion(
         &self,
         cx: &OpContext<'_>,
         selection: &Selection,
-        (list, node): (&Feeds, NodeId),
-        wanted: Wanted,
+        replica: (&Feeds, NodeId),
+        wanted: PageNeeds,
     ) -> Portion {
+        let (list, node) = replica;
         // With a list for each node, an entry is usually in two of them.
         let copies_count = if self.is_grouped_by_node() { 2 } else { 1 };
         let share = (2 * copies_count * wanted.rows_count).div_ceil(self.lists.len());
@@ -471,8 +472,8 @@ impl ListWalk {
         let rows = list.comparison.gap().map_or(rows, |gap| gap.rows_max.min(rows));
         let mut rows = rows.min(wanted.rows_count).min(FEED_ROWS_MAX);
 
-        // A page cannot end within counted rows. So they must not overlap those of another list, nor
-        // exceed the page's limit.
+        // A page cannot end within counted rows. So they must not overlap those of another list,
+        // nor exceed the page's limit.
         let counts = selection.takes_counts()
             && !self.plan.has_index()
             && self.lists.len() == 1

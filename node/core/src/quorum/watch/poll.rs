@@ -156,7 +156,7 @@ impl ChangePoll {
             return Step::Pending;
         }
         if let PeerResponse::Named(named) = response {
-            return self.shown_named(cx, (from, id), named);
+            return self.shown_named(cx, from, id, named);
         }
         let PeerResponse::Watch(response) = response else {
             return self.refused(cx, from, response);

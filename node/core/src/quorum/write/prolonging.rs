@@ -85,8 +85,8 @@ impl Write {
             scope: self.quorum.scope,
         };
         let mut write = Self::new(cluster, info, self.place.clone(), wanted, payload).ok()?;
-        // Replicas have accepted all of its content before, so none validates it again. As the write of
-        // a client, it would be refused for the content of actors that have ended.
+        // Replicas have accepted all of its content before, so none validates it again. As the
+        // write of a client, it would be refused for the content of actors that have ended.
         write.content.cause = ApplyCause::Handoff;
         Some(Prolongation { write: Box::new(write), date: found.marker_date() })
     }

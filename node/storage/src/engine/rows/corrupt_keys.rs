@@ -37,7 +37,7 @@ pub(super) struct Search<'a> {
 }
 
 /// A `Search` that its caller moves from entry to entry.
-pub(super) struct Pass<'t> {
+pub(super) struct SearchPass<'t> {
     kind: SealedKind,
     reverse: bool,
     cursor: Cursor<'t, &'static [u8], &'static [u8]>,
@@ -87,7 +87,7 @@ impl<'a> Search<'a> {
     }
 
     /// Returns a pass that stands before the first entry.
-    pub(super) fn begin(self, table: &impl ReadPairs) -> Result<Pass<'_>, StoreFailure> {
+    pub(super) fn begin(self, table: &impl ReadPairs) -> Result<SearchPass<'_>, StoreFailure> {
         #[cfg(test)]
         WORK.with(|work| work.update(|(searches, steps)| (searches + 1, steps)));
 
@@ -108,7 +108,14 @@ impl<'a> Search<'a> {
             (is_corrupt_ahead || !self.is_intact(behind.as_ref(), false)?).then(|| self.key());
 
         let start = self.start.map(|start| RowKey::bound(&[start]));
-        Ok(Pass { kind: self.kind, reverse: self.reverse, cursor, start, entry: None, suspect })
+        Ok(SearchPass {
+            kind: self.kind,
+            reverse: self.reverse,
+            cursor,
+            start,
+            entry: None,
+            suspect,
+        })
     }
 
     /// Checks a neighbor of the start: the first entry of the pass if it `is_ahead`, else the one
@@ -142,7 +149,7 @@ impl<'a> Search<'a> {
     }
 }
 
-impl Pass<'_> {
+impl SearchPass<'_> {
     /// Moves to the next intact entry, and returns whether there is one.
     ///
     /// # Errors

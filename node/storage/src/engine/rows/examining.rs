@@ -1,7 +1,7 @@
 //! Reads the pages of queries, and examines their rows on the reader's thread.
 //!
-//! Shape: a sorted page is a k-way merge of its partitions and of its joined keys. A short page of a
-//! table without collections instead takes its keys from the interleaved sections, and then reads
+//! Shape: a sorted page is a k-way merge of its partitions and of its joined keys. A short page of
+//! a table without collections instead takes its keys from the interleaved sections, and then reads
 //! them like named keys. In a single partition, the page can jump over a range of the Merkle tree.
 //! Source: docs/design/queries.md#digests-of-ranges.
 //! Invariant: as in `read`, damage is reported, and never taken for a missing row.

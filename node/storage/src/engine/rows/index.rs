@@ -160,7 +160,8 @@ impl RowTables<'_> {
         Ok(kept)
     }
 
-    /// Returns the sections of an extent, after it has removed the corrupt keys that could hide one.
+    /// Returns the sections of an extent, after it has removed the corrupt keys that could hide
+    /// one.
     fn intact_sections(&mut self, extent: Extent) -> Result<Sections, StoreFailure> {
         loop {
             let sections = Sections::read(&self.indexes, &extent.prefix())?;

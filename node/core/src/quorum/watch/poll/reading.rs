@@ -184,11 +184,13 @@ impl ChangePoll {
         self.read(cx)
     }
 
-    /// Takes what a replica shows for several keys. It is asked again for those that it has left out.
+    /// Takes what a replica shows for several keys. It is asked again for those that it has left
+    /// out.
     pub(super) fn shown_named(
         &mut self,
         cx: &mut OpContext<'_>,
-        (from, id): (NodeId, RequestId),
+        from: NodeId,
+        id: RequestId,
         named: NamedObjects,
     ) -> Step {
         let Some(places) = self.reading.named.remove(&id) else { return Step::Pending };
@@ -218,8 +220,8 @@ impl ChangePoll {
         }
     }
 
-    /// Returns whether the read of the key has ended. It has its row when enough replicas have shown
-    /// theirs.
+    /// Returns whether the read of the key has ended. It has its row when enough replicas have
+    /// shown theirs.
     fn take_shown(
         &mut self,
         cx: &mut OpContext<'_>,

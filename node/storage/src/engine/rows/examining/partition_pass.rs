@@ -12,7 +12,7 @@ use shoal_protocol::id::Partition;
 
 use crate::effect::StoreFailure;
 use crate::engine::rows::ahead::{ReadAhead, RowsLeft};
-use crate::engine::rows::corrupt_keys::{Pass, Search};
+use crate::engine::rows::corrupt_keys::{Search, SearchPass};
 use crate::engine::rows::files::Snapshots;
 use crate::engine::rows::ranges::{Level, Totals};
 use crate::engine::rows::snapshot::Snapshot;
@@ -29,9 +29,9 @@ pub(super) struct PartitionPass<'a> {
     next_part: usize,
     /// The present part; `pass` is `None` between two of them.
     bounds: KeyBounds,
-    pass: Option<Pass<'a>>,
+    pass: Option<SearchPass<'a>>,
     ahead: Option<ReadAhead>,
-    /// What the passes before `pass` have found; see `Pass::suspect`.
+    /// What the passes before `pass` have found; see `SearchPass::suspect`.
     suspect: Option<Vec<u8>>,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Jump<'a> {
     pub(super) to: RowKey,
     /// The rows between the two bounds.
     pub(super) passed: Totals,
-    pass: Pass<'a>,
+    pass: SearchPass<'a>,
 }
 
 impl<'a> PartitionPass<'a> {
@@ -99,13 +99,14 @@ impl<'a> PartitionPass<'a> {
 
     /// Returns the file and the value of the present row.
     pub(super) fn row(&self) -> (&'a Snapshot, &[u8]) {
-        let (_, value) = self.pass.as_ref().and_then(Pass::entry).expect("the pass is at a row");
+        let (_, value) =
+            self.pass.as_ref().and_then(SearchPass::entry).expect("the pass is at a row");
         (self.files.reading(self.partition), value)
     }
 
     /// Fetches the next rows from the disk, if the present one had to wait for it.
     pub(super) fn read_ahead(&mut self, left: RowsLeft) {
-        let Some((key, _)) = self.pass.as_ref().and_then(Pass::entry) else { return };
+        let Some((key, _)) = self.pass.as_ref().and_then(SearchPass::entry) else { return };
         let end = if self.rows.reverse { &self.bounds.0 } else { &self.bounds.1 };
         let ahead = self.ahead.get_or_insert_with(|| self.files.of(self.partition).read_ahead());
         ahead.rows(key, end.as_ref().map(RowKey::as_bytes), left);
@@ -167,19 +168,20 @@ impl<'a> PartitionPass<'a> {
         self.suspect.or_else(|| self.pass?.suspect)
     }
 
-    fn seek(&self, start: &Bound<RowKey>) -> Result<Pass<'a>, StoreFailure> {
+    fn seek(&self, start: &Bound<RowKey>) -> Result<SearchPass<'a>, StoreFailure> {
         let start = start.as_ref().map(RowKey::as_bytes);
         let search = Search { kind: SealedKind::Row, start, reverse: self.rows.reverse };
         search.begin(&self.files.reading(self.partition).rows)
     }
 
-    fn continue_with(&mut self, pass: Pass<'a>) {
+    fn continue_with(&mut self, pass: SearchPass<'a>) {
         let suspect = self.pass.replace(pass).and_then(|earlier| earlier.suspect);
         self.suspect = self.suspect.take().or(suspect);
     }
 }
 
-fn contains((from, to): &KeyBounds, key: &[u8]) -> bool {
+fn contains(bounds: &KeyBounds, key: &[u8]) -> bool {
+    let (from, to) = bounds;
     let bounds = (from.as_ref().map(RowKey::as_bytes), to.as_ref().map(RowKey::as_bytes));
     RangeBounds::<[u8]>::contains(&bounds, key)
 }

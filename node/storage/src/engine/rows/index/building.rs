@@ -230,8 +230,8 @@ impl IndexChunk {
         }
     }
 
-    /// Collects the entries of a span of rows. If the chunk becomes full, notes the next position in
-    /// the header. Returns a key beside a corrupt key.
+    /// Collects the entries of a span of rows. If the chunk becomes full, notes the next position
+    /// in the header. Returns a key beside a corrupt key.
     fn add_rows(
         &mut self,
         tables: &RowTables<'_>,

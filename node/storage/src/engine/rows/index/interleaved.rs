@@ -1,7 +1,7 @@
 //! Interleaved sections: the entries of all partitions of a rows file, in one order.
 //!
-//! Rows and sections are sorted by partition first, so a query of a whole keyspace would search each
-//! of 256. An interleaved section answers it with one search. There is one for each index that
+//! Rows and sections are sorted by partition first, so a query of a whole keyspace would search
+//! each of 256. An interleaved section answers it with one search. There is one for each index that
 //! spans partitions, and one for the order of keys if the rows have no collections.
 //!
 //! Shape: such a section is an ordinary one under the partition `INTERLEAVED`, so it is kept,
@@ -136,7 +136,8 @@ impl Snapshot {
                 None => successor(section.prefix().to_vec()).unwrap_or_default(),
             })
         };
-        let (from, to) = (entry_at(from), entry_at(to));
+        let from = entry_at(from);
+        let to = entry_at(to);
         let bounds = (from.as_ref().map(Vec::as_slice), to.as_ref().map(Vec::as_slice));
 
         let mut filter = PartitionFilter::new(keyspace, partitions);
@@ -158,8 +159,8 @@ impl Snapshot {
         Ok((corrupt_at.is_none() && filter.skips_left > 0).then_some(keys))
     }
 
-    /// Searches an index in some of this file's partitions at once. Returns `None` if no interleaved
-    /// section can serve them; `found` then has only entries that they have, too.
+    /// Searches an index in some of this file's partitions at once. Returns `None` if no
+    /// interleaved section can serve them; `found` then has only entries that they have, too.
     pub(super) fn search_interleaved(
         &self,
         search: &mut IndexSearch,
@@ -270,6 +271,6 @@ const EMPTY_TERM: &[u8] = &[0, 0];
 /// Guess: fewer are searched about as quickly one by one. With more, mid-sized clusters would make
 /// more searches; with fewer, more keyspaces would pay for the entries.
 const PARTITIONS_MIN: usize = 8;
-/// Entries of other partitions that a reader skips for each requested partition and entry, before it
-/// searches the partitions instead. Guess: they take as long as one search.
+/// Entries of other partitions that a reader skips for each requested partition and entry, before
+/// it searches the partitions instead. Guess: they take as long as one search.
 const SKIPS_PER_SEARCH: usize = 8;

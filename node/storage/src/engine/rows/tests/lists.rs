@@ -19,7 +19,8 @@ fn name(collection: &str, number: usize) -> Name {
     (collection.to_owned().into(), format!("{number:05}").into())
 }
 
-fn row_of((collection, key): Name) -> RowKey {
+fn row_of(name: Name) -> RowKey {
+    let (collection, key) = name;
     let place = Place { keyspace: keyspace(false), collection, key };
     RowKey::new(place.partition(partition(0).class), &place)
 }
@@ -238,7 +239,8 @@ fn a_range_of_keys_seeks_in_each_collection() {
         }
     }
     for reverse in [false, true] {
-        let (from, to) = (Some(name("", 100).1), Some(name("", 108).1));
+        let from = Some(name("", 100).1);
+        let to = Some(name("", 108).1);
         let scan = PeerScan { from, to, reverse, ..scan_of(None, filter()) };
         // The first round finds the rows in the memtable.
         let (page, _, steps) = rig.measured(|rig| rig.all_ranges(scan));
