@@ -8,7 +8,7 @@
 //! Source: docs/design/requests.md#bursts-and-order.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -19,7 +19,7 @@ use crate::transport::locked;
 
 /// The places of one keyspace.
 #[derive(Debug, Default)]
-pub(super) struct Admission(Mutex<Calls>);
+pub(super) struct Admission(Arc<Mutex<Calls>>);
 
 /// The calls, by the numbers of their arrival.
 #[derive(Debug, Default)]
@@ -31,14 +31,15 @@ struct Calls {
 }
 
 /// A call that waits or is admitted. Dropping it lets the next one in.
-pub(super) struct AdmissionTicket<'a> {
-    admission: &'a Admission,
+#[derive(Debug)]
+pub(super) struct AdmissionTicket {
+    calls: Arc<Mutex<Calls>>,
     number: u64,
 }
 
 impl Admission {
     /// Waits for a place, but no longer than `time_limit`.
-    pub(super) async fn admit(&self, time_limit: Duration) -> Result<AdmissionTicket<'_>, Error> {
+    pub(super) async fn admit(&self, time_limit: Duration) -> Result<AdmissionTicket, Error> {
         let (ticket, granted) = self.enter();
         if let Some(granted) = granted {
             // Boxed, because every call would otherwise copy the size of this future.
@@ -48,11 +49,11 @@ impl Admission {
     }
 
     /// Adds a call. If it must wait, also returns the receiver of its place.
-    fn enter(&self) -> (AdmissionTicket<'_>, Option<oneshot::Receiver<()>>) {
+    fn enter(&self) -> (AdmissionTicket, Option<oneshot::Receiver<()>>) {
         let mut calls = locked(&self.0);
         calls.last_number += 1;
         let number = calls.last_number;
-        let ticket = AdmissionTicket { admission: self, number };
+        let ticket = AdmissionTicket { calls: Arc::clone(&self.0), number };
 
         calls.admit_waiting();
         if calls.admitted.len() < PLACES_COUNT {
@@ -106,9 +107,9 @@ impl Calls {
     }
 }
 
-impl Drop for AdmissionTicket<'_> {
+impl Drop for AdmissionTicket {
     fn drop(&mut self) {
-        let mut calls = locked(&self.admission.0);
+        let mut calls = locked(&self.calls);
         if calls.admitted.remove(&self.number).is_some() {
             calls.admit_waiting();
         } else {

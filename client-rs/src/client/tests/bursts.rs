@@ -34,3 +34,24 @@ async fn a_call_that_finds_no_place_is_never_sent_and_stuck_calls_lose_their_pla
     counter.add(10).await.unwrap();
     assert_eq!(counter.read().await.unwrap(), 10);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_keeps_a_place_from_its_first_read_on() {
+    let cluster = FakeCluster::start(1);
+    let client = connect(&cluster).await;
+    let keyspace = client.keyspace("cache").await.unwrap();
+    let key = keyspace.versioned("k").unwrap();
+    let other = keyspace.versioned("other").unwrap();
+    let running_count = AtomicUsize::new(0);
+    let function = async |tx: crate::Transaction| {
+        tx.get::<i64>(&key).await?;
+        let count = running_count.fetch_add(1, Ordering::Relaxed) + 1;
+        tx.get::<i64>(&other).await?;
+        running_count.fetch_sub(1, Ordering::Relaxed);
+        Ok(count)
+    };
+
+    let counts = join_all((0..2 * PLACES_COUNT).map(|_| client.transaction(function))).await;
+    let most = counts.into_iter().map(Result::unwrap).max().unwrap();
+    assert!(most <= PLACES_COUNT, "{most} transactions at once");
+}

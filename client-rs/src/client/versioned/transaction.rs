@@ -28,6 +28,7 @@ use super::action::misuse;
 use super::commit::can_follow;
 use super::turns::NodeTurn;
 use super::{Action, Current, PAUSE_PART, Versioned, inclusive};
+use crate::client::admission::AdmissionTicket;
 use crate::client::digits::json_after;
 use crate::client::{Client, Filter, Patch, spans};
 use crate::error::{Error, RefusedAction};
@@ -78,6 +79,10 @@ struct Run {
     outdated: BTreeSet<Address>,
     /// Whether the function has returned.
     has_ended: bool,
+    /// Whether the next request waits for a place in its keyspace. Only the first one of a
+    /// transaction does, so calls that have begun go before those that wait.
+    needs_place: bool,
+    place: Option<AdmissionTicket>,
 }
 
 impl Client {
@@ -165,6 +170,7 @@ impl Client {
         let mut ticket = engine.turns.ticket();
         let mut contended = BTreeMap::<Address, Versioned>::new();
         let mut losses_at_nodes = 0;
+        let mut is_first_run = true;
         loop {
             // A loop that has lost waits until no other one is about to change its keys.
             if !contended.is_empty() {
@@ -178,8 +184,12 @@ impl Client {
             }
 
             // Run the function. Its writes are only collected.
-            let tx =
-                Transaction { client: self.clone(), run: Arc::default(), reading: Arc::default() };
+            let run = Run { needs_place: std::mem::take(&mut is_first_run), ..Run::default() };
+            let tx = Transaction {
+                client: self.clone(),
+                run: Arc::new(run.into()),
+                reading: Arc::default(),
+            };
             let returned = ticket.run_or_lose_turn(function(tx.clone())).await;
             let changed = locked(&tx.run).read_and_written();
             let actions = locked(&tx.run).end().filter(|_| returned.is_ok());
@@ -353,6 +363,12 @@ impl Transaction {
         actions: &[Action],
         turn: Option<TurnId>,
     ) -> Result<Vec<ActionResult>, Error> {
+        let needs_place = std::mem::take(&mut locked(&self.run).needs_place);
+        if let Some(first) = actions.first().filter(|_| needs_place) {
+            let place = first.key.key.admit().await?;
+            locked(&self.run).place = Some(place);
+        }
+
         let error = match Box::pin(self.client.engine.commit(actions, None, turn)).await {
             Ok(results) => return Ok(results),
             Err(error) => error,
