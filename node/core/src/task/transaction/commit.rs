@@ -460,6 +460,11 @@ impl TwoPhaseCommit {
                 Some(Err(RequestError::Conflict))
             }
             (Some(RecordState::Refused(unmet)), _) => Some(Ok(Err(unmet))),
+            // `overloaded` would say that nothing changes, but that attempt can still commit.
+            (
+                Some(RecordState::Pending { .. }),
+                CommitStage::Closing(RequestError::Overloaded { .. }),
+            ) => Some(Err(UNKNOWN)),
             (_, CommitStage::Closing(error)) => self.fail(cx, error),
             (
                 Some(RecordState::Pending { attempt, timeouts, .. }),

@@ -79,7 +79,7 @@ fn a_repetition_gets_its_outcome_during_an_overload_but_begins_no_attempt() {
         (record(RecordState::Refused(Vec::new())), "conflict"),
         (failure(RequestError::IdempotencyKeyReused), "idempotency_key_reused"),
         (failure(RequestError::Forbidden { grant: String::new() }), "overloaded"),
-        (record(OF_RIVAL), "overloaded"),
+        (record(OF_RIVAL), "unknown"),
         (record(None), "overloaded"),
     ] {
         let mut script = ScriptedProposers::overloaded();
