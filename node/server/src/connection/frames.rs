@@ -107,7 +107,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         let known_bytes = self.frames.buffer().len();
         self.read().await?;
         let read_bytes = self.frames.buffer().len() - known_bytes;
-        if let Some((FrameKind::Request | FrameKind::Response, request)) = self.frames.begun()
+        if let Some((FrameKind::Trace | FrameKind::Request | FrameKind::Response, request)) =
+            self.frames.begun()
             && self.receipts.is_due_after(read_bytes)
         {
             outbox.signal(FrameKind::Receipt, request);
