@@ -153,7 +153,7 @@ fn a_write_from_javascript_reaches_the_node_with_its_place() {
 }
 
 #[wasm_bindgen_test]
-fn a_loaded_store_reads_the_key_of_a_bound_write_and_sends_the_same_bytes() {
+fn a_loaded_store_sends_the_same_bytes_of_a_bound_write_with_a_check_for_copies() {
     let mut first = page();
     first.add("milk", "1");
     let (_, ClientRequest::Data(DataRequest::Write(mut sent))) = first.request() else {
@@ -162,15 +162,13 @@ fn a_loaded_store_reads_the_key_of_a_bound_write_and_sends_the_same_bytes() {
     let mut second = Page::open(first.records);
     assert_eq!(second.engine.pending(), 1);
     assert!(second.connect().is_some());
-    let (read, ClientRequest::Data(DataRequest::Get(_))) = second.request() else {
-        panic!("no read")
+    let (_, ClientRequest::Data(DataRequest::Write(mut repeated))) = second.request() else {
+        panic!("no repetition")
     };
-    let refusal: Result<ClientResponse, RequestError> =
-        Err(RequestError::BadRequest { reason: "the page goes on without the read".into() });
-    second.hear(FrameKind::Response, read, |out| codec::encode_to(&refusal, out));
+    assert!(repeated.copy_check.take().is_some());
     // A repetition is ordered by its date, because other values may be newer by now.
     sent.must_win = false;
-    assert_eq!(second.request().1, ClientRequest::Data(DataRequest::Write(sent)));
+    assert_eq!(repeated, sent);
 }
 
 #[wasm_bindgen_test]
