@@ -3,7 +3,10 @@
 //! The reads of a batch are created and checked one by one, but do not start. A *gather* sends each
 //! of their replicas one request: all send digests, and one of each key, its *source*, the objects.
 //! A read whose replicas agree then has its replies already. Any other one starts as usual, so
-//! merging, repair, hedging and retries exist only in `Read`.
+//! merging, repair and retries exist only in `Read`.
+//!
+//! A gather has a hedge of its own. Leaving the keys of a late replica to their reads would
+//! multiply the work just when the nodes are busy, and so keep an overload going.
 //!
 //! Source: docs/design/requests.md#reads-of-many-keys.
 //! Invariant: a gather never fails. After any trouble it ends, and leaves the keys to their reads.
@@ -16,6 +19,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::object::Digest;
 use shoal_protocol::peer::{NamedKeys, PeerResponse, ReplicaRequest};
+use shoal_protocol::time::Instant;
 use smallvec::SmallVec;
 
 use super::{OpContext, OpId, Step};
@@ -27,6 +31,8 @@ pub(crate) struct Gather {
     keys: Vec<GatheredKey>,
     /// The replica of each open request, and the indexes of its keys.
     requests: BTreeMap<RequestId, (NodeId, Vec<usize>)>,
+    /// When the reads begin in any case, unless a request is in progress.
+    give_up_at: Instant,
     is_finished: bool,
 }
 
@@ -37,7 +43,11 @@ pub(crate) struct GatheredKey {
     place: Place,
     /// A quorum, with the source first.
     replicas: SmallVec<NodeId, 3>,
-    digests: SmallVec<Digest, 3>,
+    /// The replica that a hedge asks.
+    spare: Option<NodeId>,
+    /// The replicas that have responded or were lost.
+    replies_count: usize,
+    digests: SmallVec<(NodeId, Digest), 3>,
     /// What the source has sent.
     object: Option<(Bytes, Digest)>,
 }
@@ -52,7 +62,7 @@ pub(crate) struct AgreedCopy {
 
 impl Gather {
     pub(crate) const fn new(keys: Vec<GatheredKey>) -> Self {
-        Self { keys, requests: BTreeMap::new(), is_finished: false }
+        Self { keys, requests: BTreeMap::new(), give_up_at: Instant(0), is_finished: false }
     }
 
     /// Sends each replica a request for the keys whose source it is, and one for its others.
@@ -64,6 +74,20 @@ impl Gather {
             }
         }
 
+        self.send(cx, by_node);
+
+        // After two silent replicas, the reads need time to ask further ones.
+        let now = cx.cluster.now.instant;
+        self.give_up_at = now + cx.deadline.since(now) / 2;
+        let asked = self.requests.values().map(|(node, _)| *node);
+        let work = TIME_PER_KEY * u32::try_from(self.keys.len()).unwrap_or(u32::MAX);
+        cx.wake_at(self.give_up_at.min(cx.cluster.after_crossing(asked) + cx.hedge.delay() + work));
+        self.is_finished = self.requests.is_empty();
+        Step::Pending
+    }
+
+    /// Sends requests, each to a node that is or is not a source, for the keys with these indexes.
+    fn send(&mut self, cx: &mut OpContext<'_>, by_node: BTreeMap<(NodeId, bool), Vec<usize>>) {
         for ((node, is_source), indexes) in by_node {
             let bytes_max = if is_source { OBJECT_BYTES * indexes.len() } else { 0 };
             let bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
@@ -72,46 +96,56 @@ impl Gather {
             self.requests.insert(cx.next_request_id(), (node, indexes));
             cx.send_request(node, ReplicaRequest::Named(Box::new(request)));
         }
-
-        let asked = self.requests.values().map(|(node, _)| *node);
-        let work = TIME_PER_KEY * u32::try_from(self.keys.len()).unwrap_or(u32::MAX);
-        // After a slow replica, the reads need time to ask another one.
-        let now = cx.cluster.now.instant;
-        let latest = now + cx.deadline.since(now) / 2;
-        cx.wake_at(latest.min(cx.cluster.after_crossing(asked) + cx.hedge.delay() + work));
-        self.is_finished = self.requests.is_empty();
-        Step::Pending
     }
 
-    /// Takes a response. After a refusal, the keys of the request lack their replies.
+    /// Takes a response. After a refusal, the keys of the request lack their digests.
     pub(crate) fn on_response(&mut self, id: RequestId, response: PeerResponse) -> Step {
-        if let (Some((_, indexes)), PeerResponse::Named(named)) =
-            (self.requests.remove(&id), response)
-        {
-            for (index, shown) in indexes.into_iter().zip(named.objects) {
-                let key = &mut self.keys[index];
-                key.digests.push(shown.digest);
+        let Some((node, indexes)) = self.requests.remove(&id) else { return Step::Pending };
+        if let PeerResponse::Named(named) = response {
+            for (index, shown) in indexes.iter().zip(named.objects) {
+                let key = &mut self.keys[*index];
+                key.digests.push((node, shown.digest));
                 if let Some(object) = shown.object {
                     key.object = Some((object, shown.digest));
                 }
             }
         }
-        self.is_finished = self.requests.is_empty();
+        self.count_replies(&indexes);
         Step::Pending
     }
 
     pub(crate) fn lost(&mut self, node: NodeId) -> Step {
-        self.requests.retain(|_, (to, _)| *to != node);
-        self.is_finished = self.requests.is_empty();
+        let lost = self.requests.extract_if(.., |_, (to, _)| *to == node);
+        let indexes: Vec<_> = lost.flat_map(|(_, (_, indexes))| indexes).collect();
+        self.count_replies(&indexes);
         Step::Pending
     }
 
-    /// Ends the gather, because a replica is slow. The reads then ask further ones by themselves.
-    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
-        match cx.in_progress_until {
-            Some(until) => cx.wake_at(until),
-            None => self.is_finished = true,
+    fn count_replies(&mut self, indexes: &[usize]) {
+        for index in indexes {
+            self.keys[*index].replies_count += 1;
         }
+        self.is_finished = self.keys.iter().all(GatheredKey::has_replies);
+    }
+
+    /// Asks the spare replicas of the keys that lack replies, or gives up.
+    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if let Some(until) = cx.in_progress_until {
+            cx.wake_at(until);
+            return Step::Pending;
+        }
+        if self.give_up_at <= cx.cluster.now.instant {
+            return self.expired();
+        }
+
+        let mut by_node = BTreeMap::<(NodeId, bool), Vec<usize>>::new();
+        for (index, key) in self.keys.iter_mut().enumerate().filter(|(_, key)| !key.has_replies()) {
+            if let Some(spare) = key.spare.take() {
+                by_node.entry((spare, key.object.is_none())).or_default().push(index);
+            }
+        }
+        self.send(cx, by_node);
+        cx.wake_at(self.give_up_at);
         Step::Pending
     }
 
@@ -142,19 +176,38 @@ impl Gather {
 }
 
 impl GatheredKey {
-    pub(crate) const fn new(read: OpId, place: Place, replicas: SmallVec<NodeId, 3>) -> Self {
-        Self { read, place, replicas, digests: SmallVec::new(), object: None }
+    pub(crate) const fn new(
+        read: OpId,
+        place: Place,
+        replicas: SmallVec<NodeId, 3>,
+        spare: Option<NodeId>,
+    ) -> Self {
+        Self {
+            read,
+            place,
+            replicas,
+            spare,
+            replies_count: 0,
+            digests: SmallVec::new(),
+            object: None,
+        }
     }
 
-    /// Returns the source's object, if all replicas have sent its digest.
+    fn has_replies(&self) -> bool {
+        self.replies_count >= self.replicas.len()
+    }
+
+    /// Returns the source's object, if as many replicas as a quorum has have sent its digest, and
+    /// none another one. The read checks that they are a quorum.
     pub(crate) fn into_agreed(self) -> Option<AgreedCopy> {
         let (object, digest) = self.object?;
-        let is_agreed = self.digests.len() == self.replicas.len()
-            && self.digests.iter().all(|own| *own == digest);
+        let is_agreed = self.digests.len() >= self.replicas.len()
+            && self.digests.iter().all(|(_, own)| *own == digest);
+        let replicas = self.digests.iter().map(|(node, _)| *node).collect();
         (is_agreed || Rule::GatheredCopiesAreCompared.is_broken()).then_some(AgreedCopy {
             object,
             digest,
-            replicas: self.replicas,
+            replicas,
         })
     }
 }
@@ -166,6 +219,6 @@ pub(crate) const GATHERED_COUNT_MIN: usize = 8;
 /// beyond that room take reads of their own; more room would let fewer batches share a link.
 pub(crate) const OBJECT_BYTES: usize = 8 << 10;
 /// Time that a replica gets for each key, beyond that for a single read. Guess: a row from a quick
-/// disk. With less, cold batches would be read twice; with more, a hung replica would delay a batch
+/// disk. With less, cold batches would be hedged; with more, a hung replica would delay a batch
 /// for longer.
 const TIME_PER_KEY: Duration = Duration::from_micros(200);

@@ -1,5 +1,8 @@
 //! The reads of a batch that share their requests.
 
+use shoal_protocol::object::Digest;
+use shoal_protocol::peer::{NamedObject, NamedObjects};
+
 use super::*;
 
 fn place_of(number: usize) -> Place {
@@ -30,6 +33,27 @@ fn a_batch_that_names_a_key_twice_shares_no_request() {
 
     let scene = gathering(Duration::from_secs(1), gets((0..9).chain([0])));
     assert_eq!((scene.trace.matches("keys").count(), single_gets_count(&scene)), (0, 10));
+}
+
+#[test]
+fn a_late_replica_is_hedged_by_one_request_for_all_keys() {
+    let mut scene = gathering(Duration::from_secs(1), gets(0..10));
+    let vacant = |has_objects: bool| {
+        let object = has_objects.then(|| Object::default().encode());
+        let objects = vec![NamedObject { digest: Digest(1), bytes: 0, object }; 10];
+        PeerResponse::Named(NamedObjects { objects, at: watching::mark(0) })
+    };
+    scene.respond(1, vacant(true));
+    scene.wait(100);
+    assert_eq!(scene.trace.matches("10 keys").count(), 3, "{}", scene.trace);
+
+    let (_, spare) = *scene.requests.last().unwrap();
+    scene.respond(spare.0, vacant(false));
+    let Some(Ok(ClientResponse::Batch(results))) = &scene.response else {
+        panic!("{}", scene.trace)
+    };
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
+    assert_eq!(single_gets_count(&scene), 0);
 }
 
 #[test]

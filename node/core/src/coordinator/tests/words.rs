@@ -62,6 +62,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         PeerResponse::Watch(WatchResponse::Changed { keys, .. }) => {
             format!("{} keys changed", keys.len())
         }
+        PeerResponse::Named(named) => format!("{} objects", named.objects.len()),
         PeerResponse::Watch(WatchResponse::Shown(row)) => format!("an object of {}", row.at.lsn.0),
         PeerResponse::Metadata { .. }
         | PeerResponse::Summaries { .. }
@@ -74,7 +75,6 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::Lapsed { .. }
         | PeerResponse::ChangedKeys { .. }
         | PeerResponse::Entries(_)
-        | PeerResponse::Named(_)
         | PeerResponse::Indexes(_)
         | PeerResponse::Usage(_)
         | PeerResponse::Regions(_)

@@ -18,12 +18,15 @@ impl Read {
     /// Returns the key with the replicas that `start` would ask. `id` is that of this read.
     pub(crate) fn gathered_key(&self, cluster: ClusterView<'_>, id: OpId) -> GatheredKey {
         let mut quorum = SmallVec::<NodeId, 3>::new();
+        let mut spare = None;
         for node in self.replicas.candidates.iter().filter(|node| cluster.alive.contains(node)) {
             if self.tally.lacks(*node, |chosen| quorum.contains(chosen)) {
                 quorum.push(*node);
+            } else {
+                spare.get_or_insert(*node);
             }
         }
-        GatheredKey::new(id, self.place.clone(), quorum)
+        GatheredKey::new(id, self.place.clone(), quorum, spare)
     }
 
     /// Starts the read, with the replies that a gather has got if they agree.
