@@ -14,8 +14,10 @@
 //! key is `crowded`. Any other may leave its session, and its entry says so. A later page cannot
 //! tell whether that has happened, and gives such an addition up if its key is crowded.
 //!
+//! A key keeps a trace of each checked write, so that also holds for a copy that is restored after
+//! months. An addition is given up if its key may have forgotten the write of a copy.
+//!
 //! Source: docs/design/browser.md#older-copies-of-the-store.
-//! Limit: a key that keeps no trace of the other copy's session cannot refuse the entry.
 
 use shoal_protocol::client::CopyCheck;
 use shoal_protocol::time::Now;
@@ -26,17 +28,23 @@ use super::{Effect, EntryId, Failure, Replica};
 
 impl Replica {
     /// Returns the check for an entry that another copy of the store may have sent.
-    pub(super) fn copy_check(&self, id: EntryId) -> Option<Box<CopyCheck>> {
+    pub(super) fn copy_check(&self, id: EntryId, entry: &Entry) -> Option<Box<CopyCheck>> {
         // The usual entry is stored before a copy of it could be opened.
         let is_loaded = self.outbox.is_loaded(id);
-        if !is_loaded && !self.outbox.is_late(id) && self.delivery.is_prompt(id) {
+        let has_waited = is_loaded || self.outbox.is_late(id) || !self.delivery.is_prompt(id);
+        if !has_waited && entry.may_leave_session {
             return None;
         }
 
         // This page may be a copy itself. What its original has written says nothing of the entries
         // that were made here. Only a copy of this page has them, and its dots follow their time.
         let after = if is_loaded { 0 } else { self.outbox.own_entries_since() };
-        Some(Box::new(CopyCheck { minted: self.minter.minted_in_family(), after }))
+        Some(Box::new(CopyCheck {
+            minted: self.minter.minted_in_family(),
+            after,
+            added_at: (!entry.operation.additions().is_empty()).then(|| entry.hlc.wall()),
+            may_lack_trace: self.may_have_left_session(id),
+        }))
     }
 
     /// Handles a write that has waited in the host's store; see `Input::Waited`.
@@ -62,13 +70,14 @@ impl Replica {
     pub(super) fn give_up_to_copy(&mut self, id: EntryId, out: &mut Vec<Effect>) {
         self.close(id);
         self.give_up(id, Failure::Uncertain, out);
-        self.end_large_family();
+        self.minter.has_met_copy = true;
+        self.end_spent_family();
     }
 
-    /// Begins a new family if the present one is large, and no entry needs it any more.
-    pub(super) fn end_large_family(&mut self) {
+    /// Begins a new family if the present one is spent, and no entry needs it any more.
+    pub(super) fn end_spent_family(&mut self) {
         if self.outbox.open_count() == 0 {
-            self.minter.end_large_family();
+            self.minter.end_spent_family();
         }
     }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{Fallback, Got, OfflineTerms, OperateOnCopy};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Object, SessionlessAddition};
 use shoal_protocol::time::{Instant, WallTime};
 
 use super::journal::Record;
@@ -172,6 +172,11 @@ pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
         let removal = entry.preview_on(&seen.object).unwrap_or_default().removal(PREVIEW).encode();
         Box::new(OfflineTerms { date: entry.hlc, removal })
     });
+    let addition = if entry.may_leave_session {
+        SessionlessAddition::Prompt
+    } else {
+        SessionlessAddition::Late
+    };
     OperateOnCopy {
         place: entry.place.clone(),
         operation: entry.operation.clone(),
@@ -179,5 +184,6 @@ pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
         contexts: seen.proofs.sealed(),
         offline,
         level: entry.level,
+        addition: (!entry.operation.additions().is_empty()).then_some(addition),
     }
 }

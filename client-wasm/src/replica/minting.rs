@@ -70,6 +70,9 @@ pub(super) struct Minter {
     loaded_family: u64,
     /// Whether the host may still have writes of an earlier page, which need the loaded family.
     pub(super) expects_inherited: bool,
+    /// Whether a copy of the store may have written in the present family. Its traces would get
+    /// later entries of this store refused, too.
+    pub(super) has_met_copy: bool,
     /// The random number of this page.
     seed: u64,
     /// The time of the last node that was connected, minus that of the browser's clock.
@@ -106,10 +109,12 @@ impl Minter {
         self.family = self.loaded_family;
     }
 
-    /// Begins a new family if the present one makes each `CopyCheck` long, as when each page leaves
-    /// an unsent write. Call it only without open entries.
-    pub(super) fn end_large_family(&mut self) {
-        if !self.expects_inherited && self.minted_in_family().len() >= LARGE_FAMILY_SESSIONS {
+    /// Begins a new family if the present one has met a copy, or makes each `CopyCheck` long, as
+    /// when each page leaves an unsent write. Call it only without open entries.
+    pub(super) fn end_spent_family(&mut self) {
+        let is_spent = self.has_met_copy || self.minted_in_family().len() >= LARGE_FAMILY_SESSIONS;
+        if is_spent && !self.expects_inherited {
+            self.has_met_copy = false;
             self.drop_session();
             self.family = self.family.wrapping_add(self.seed);
         }

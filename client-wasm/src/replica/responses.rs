@@ -18,7 +18,7 @@ use shoal_protocol::object::Object;
 use shoal_protocol::time::Now;
 
 use super::journal::Record;
-use super::outbox::{Dequeued, Entry};
+use super::outbox::{Dequeued, Entry, Stage};
 use super::{Effect, EntryId, Failure, Outcome, Replica};
 
 impl Replica {
@@ -89,7 +89,7 @@ impl Replica {
             self.outbox.refresh(&place);
         }
         self.advance_queue(&dequeued);
-        self.end_large_family();
+        self.end_spent_family();
 
         for write in dequeued.writes {
             let outcome = if is_bound { Outcome::Acked } else { Outcome::AckedAtLeastOnce };
@@ -262,8 +262,17 @@ impl Replica {
         }
 
         // The session is due for renewal, which a bound entry would block. So the entry goes on
-        // without the session, as at a crowded key.
-        if !self.minter.may_bind(now.wall) && self.outbox.entry(id).is_some_and(Entry::is_bound) {
+        // without the session, as at a crowded key. An addition waits for the next session, in
+        // which a copy of the store can recognize it.
+        if !self.minter.may_bind(now.wall)
+            && let Some(entry) = self.outbox.entry(id).filter(|entry| entry.is_bound())
+        {
+            if is_unstored && !entry.operation.additions().is_empty() {
+                let place = entry.place.clone();
+                self.delivery.forget(id);
+                self.outbox.unbind(id, Stage::Waiting);
+                return self.outbox.refresh(&place);
+            }
             return self.crowded_out(now.instant, id);
         }
         self.delivery.pause(now.instant, id, QUOTA_PAUSE);

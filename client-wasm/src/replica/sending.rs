@@ -182,7 +182,7 @@ impl Replica {
             let body = if let Some(bound) = entry.bound() {
                 let can_fall_back = !self.stays_in_session(id);
                 let must_win = is_written_online;
-                let copy_check = self.copy_check(id);
+                let copy_check = self.copy_check(id, entry);
                 // A check that left out a session would take it for that of a copy.
                 if copy_check.as_ref().is_some_and(|it| it.minted.len() > CopyCheck::SESSIONS_MAX) {
                     self.give_up_to_copy(id, out);

@@ -142,6 +142,8 @@ pub enum Rule {
     SuccessorsAreRelated,
     /// A write that a copy of its client may have made is checked against a quorum read.
     CopyChecksRead,
+    /// Its key remembers such a write after tombstone GC has purged its session.
+    CheckedWritesLeaveTraces,
     /// All coordinators let the same replica validate such a write.
     CopiesShareValidator,
     /// Until its data directory is confirmed, a node serves only relaxed requests.

@@ -50,7 +50,8 @@
 //!   like that. Its flags, sets and maps apply the same rule to each element, and merge themselves.
 //! - Counters have no dots. Each actor has running totals, and the greater ones win (`counter.rs`).
 //! - Besides context and body, an object has *pending removals* (`gone.rs`), which the papers do
-//!   not have. They are empty at a replica that has missed no write.
+//!   not have. They are empty at a replica that has missed no write. A key that browsers have
+//!   written offline also has *traces* of these writes (`traces.rs`).
 //!
 //! # Invariants
 //!
@@ -110,6 +111,7 @@ mod removed;
 mod reset;
 mod seen_totals;
 mod target;
+pub(crate) mod traces;
 mod unread;
 mod validate;
 pub(crate) mod value;
@@ -139,6 +141,7 @@ pub use operation::{Operation, Path};
 pub use patch::{PATCH_PARTS_MAX, Patch, PatchError};
 pub use projection::{Conflict, View};
 pub use seen_totals::SeenTotals;
+pub use traces::SessionlessAddition;
 pub(crate) use validate::{CROWDED_GAPS_MAX, PATH_BYTES_MAX};
 pub use validate::{Limits, ValidationError, validate, validate_concurrent};
 pub use value::{ContentType, JSON_DEPTH_MAX, MediaType, TypeTag, Value, ValueError};
@@ -147,12 +150,13 @@ pub use crate::msgpack::DecodeError;
 
 use std::borrow::Cow;
 
-use crate::causality::Context;
+use crate::causality::{Context, Dot};
 use crate::time::Hlc;
 
 use body::Body;
 use gone::Gone;
 use join::DotStore;
+use traces::Traces;
 
 /// The state of one key, or a delta of it.
 #[derive(Clone, Debug, Default)]
@@ -163,6 +167,8 @@ pub struct Object {
     pub(crate) body: Body,
     /// Removals of writes that the object has not seen yet.
     pub(crate) gone: Gone,
+    /// Writes of browsers that are remembered longer than the context lists them.
+    pub(crate) traces: Traces,
     /// The estimated size of the body in bytes. Every merge updates it, so that a check of the size
     /// limit need not walk through the object.
     weight: usize,
@@ -172,7 +178,7 @@ pub struct Object {
 impl Object {
     pub(crate) fn new(context: Context, body: Body) -> Self {
         let weight = body.weight();
-        Self { context, body, gone: Gone::default(), weight }
+        Self { context, body, gone: Gone::default(), traces: Traces::default(), weight }
     }
 
     /// Creates an object that has seen `context` and has no content. Merging it into another object
@@ -198,7 +204,7 @@ impl Object {
         seen.merge_into(&Self::of_context(others));
         let mut gone = self.settled_gone().into_owned();
         gone.settle(context);
-        Self { context: context.clone(), gone, ..seen }
+        Self { context: context.clone(), gone, traces: Traces::default(), ..seen }
     }
 }
 
@@ -321,7 +327,7 @@ impl Object {
     /// date, so the call is cheap.
     #[must_use]
     pub fn weight(&self) -> usize {
-        self.weight + CONTEXT_RANGE_WEIGHT * self.context.ranges_count() + self.gone.weight()
+        self.weight + self.history_weight() + size_of::<Dot>() * self.traces.0.len()
     }
 
     /// Returns the weight of the context and of the removals that wait for missing writes, in
@@ -358,6 +364,7 @@ impl PartialEq for Object {
     fn eq(&self, other: &Self) -> bool {
         self.context == other.context
             && self.body == other.body
+            && self.traces == other.traces
             && self.settled_gone() == other.settled_gone()
     }
 }

@@ -237,6 +237,9 @@ pub struct OperateOnCopy {
     /// The regions that need a quorum; `None` for the keyspace's setting.
     #[serde(default)]
     pub level: Option<Level>,
+    /// Set if the operation is an addition of a browser, which then leaves its day as a trace.
+    #[serde(default)]
+    pub addition: Option<crate::object::SessionlessAddition>,
 }
 
 /// What a replica needs to bind an offline write as its client would have.

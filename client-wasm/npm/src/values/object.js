@@ -25,6 +25,8 @@ import { exactValues, order } from './terms.js';
 const LWW = 1;
 const DELETE_WINS = 2;
 const VERSION_WITH_FLOOR = 3;
+// Added to the version of an object with traces, which follow its body.
+const WITH_TRACES = 4;
 // The hidden field by which a put says that its document exists.
 const MARKER = '\0';
 const CONTENT_TYPES = ['application/json', 'application/octet-stream', 'application/msgpack'];
@@ -68,7 +70,7 @@ export function project(input, offset, rules, fields) {
 export function bodyOffset(input, offset) {
   bytes = input;
   at = offset + 2;
-  skip(bytes[offset] === VERSION_WITH_FLOOR ? 3 : 2);
+  skip((bytes[offset] & ~WITH_TRACES) === VERSION_WITH_FLOOR ? 3 : 2);
   return at;
 }
 

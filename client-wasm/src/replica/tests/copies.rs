@@ -1,7 +1,10 @@
 //! Tests of a browser whose profile was restored or cloned.
 
 use shoal_protocol::client::CopyCheck;
+use shoal_protocol::time::WallTime;
 
+use super::documents::over_quota;
+use super::server::day_of;
 use super::*;
 
 fn on_server(server: &Server, place: &Place) -> View {
@@ -153,6 +156,149 @@ fn with_unsent_addition() -> (Server, Browser, Browser) {
     original.settle_store();
     let copy = original.copy();
     (server, original, copy)
+}
+
+/// Lets a year pass, in which tombstone GC purges all sessions from the key.
+fn reopen_after_a_year(server: &mut Server, browser: &mut Browser) {
+    browser.now.wall.0 += 365 * WallTime::DAY_MS;
+    server.purge(&note(), day_of(browser.now.wall));
+    assert_eq!(server.object(&note()).context().actors().count(), 0);
+    browser.restart(false, 0);
+    browser.settle(server);
+}
+
+/// Lets `count` other browsers each deliver an addition of 100 that they have made offline.
+fn add_offline_elsewhere(server: &mut Server, count: usize) {
+    for _ in 0..count {
+        let (_, mut other) = pair();
+        other.disconnect();
+        other.write(&note(), add(100));
+        other.settle(server);
+    }
+}
+
+#[test]
+fn an_addition_counts_once_if_a_copy_is_restored_after_a_year() {
+    // With 64 others, the key has forgotten the trace of the original.
+    for others_count in [0, 63, 64] {
+        let (mut server, mut original, mut copy) = with_unsent_addition();
+        original.settle(&mut server);
+        add_offline_elsewhere(&mut server, others_count);
+
+        reopen_after_a_year(&mut server, &mut copy);
+        let total = View::Counter(5 + 100 * others_count as i64);
+        assert_eq!(
+            (on_server(&server, &note()), failures(&copy)),
+            (total, vec![Failure::Uncertain])
+        );
+    }
+}
+
+#[test]
+fn an_addition_is_delivered_after_a_year_offline_although_others_have_added_meanwhile() {
+    let (mut server, mut browser, _) = with_unsent_addition();
+    add_offline_elsewhere(&mut server, 63);
+
+    reopen_after_a_year(&mut server, &mut browser);
+    assert_eq!((on_server(&server, &note()), failures(&browser)), (View::Counter(6305), vec![]));
+}
+
+#[test]
+fn an_addition_that_has_left_no_trace_is_uncertain_in_a_copy_after_a_year() {
+    let (mut server, mut original) = pair();
+    original.settle(&mut server);
+    // The second one waits for the outcome of the first, and is then sent without a check.
+    original.write(&note(), add(1));
+    original.write(&note(), add(5));
+    original.settle_store();
+    let mut copy = original.copy();
+    original.settle(&mut server);
+
+    reopen_after_a_year(&mut server, &mut copy);
+    assert_eq!(on_server(&server, &note()), View::Counter(6));
+    assert_eq!(failures(&copy), [Failure::Uncertain, Failure::Uncertain]);
+}
+
+#[test]
+fn an_addition_that_has_left_its_session_is_uncertain_in_a_copy_when_its_key_has_room_again() {
+    for is_late in [false, true] {
+        let (mut server, mut original) = pair();
+        server.limits.crowd_sessions_max = 0;
+        original.settle(&mut server);
+        if is_late {
+            original.disconnect();
+        }
+        original.write(&note(), add(5));
+        original.settle_store();
+        let mut copy = original.copy();
+        if is_late {
+            let limit = RequestError::Limit { limit: "actors".into(), actual: 2, max: 1 };
+            original.connect(&mut server);
+            refuse_next_write(&mut original, limit);
+        }
+        original.settle(&mut server);
+
+        server.limits.crowd_sessions_max = 200;
+        server.purge(&note(), day_of(copy.now.wall));
+        copy.settle(&mut server);
+        assert_eq!(on_server(&server, &note()), View::Counter(5), "{is_late}");
+        assert_eq!(failures(&copy), [Failure::Uncertain]);
+    }
+}
+
+fn refuse_next_write(browser: &mut Browser, error: RequestError) {
+    browser.settle_store();
+    let (request, _) = browser.flying.pop_front().unwrap();
+    browser.give(Input::Response { request, response: Err(error) });
+}
+
+#[test]
+fn an_addition_that_a_quota_has_held_beyond_its_session_counts_once() {
+    let (mut server, mut original, mut copy) = with_unsent_addition();
+    original.connect(&mut server);
+    original.settle_store();
+    original.now.wall.0 += 31 * WallTime::DAY_MS;
+    refuse_next_write(&mut original, over_quota());
+    original.settle(&mut server);
+
+    copy.now = original.now;
+    copy.settle(&mut server);
+    assert_eq!((on_server(&server, &note()), failures(&original)), (View::Counter(5), vec![]));
+    assert_eq!(failures(&copy), [Failure::Uncertain]);
+}
+
+#[test]
+fn the_trace_of_its_original_refuses_no_later_write_of_a_restored_browser() {
+    let (mut server, mut original, mut copy) = with_unsent_addition();
+    original.settle(&mut server);
+    reopen_after_a_year(&mut server, &mut copy);
+
+    copy.disconnect();
+    copy.write(&note(), add(1));
+    copy.restart(true, 0);
+    copy.settle(&mut server);
+    assert_eq!(on_server(&server, &note()), View::Counter(6));
+    assert_eq!(failures(&copy), [Failure::Uncertain]);
+}
+
+#[test]
+fn a_removed_element_does_not_return_from_a_copy_after_a_year() {
+    let (mut server, mut original) = pair();
+    original.settle(&mut server);
+    original.disconnect();
+    original.write(&note(), element(1));
+    original.settle_store();
+    let mut copy = original.copy();
+    original.write(&note(), element(2));
+    original.settle(&mut server);
+    original.write(&note(), Operation::SetRemove { element: Element::Int(1) });
+    original.settle(&mut server);
+
+    reopen_after_a_year(&mut server, &mut copy);
+    assert_eq!(
+        (on_server(&server, &note()), failures(&copy)),
+        (set(&[2]), vec![Failure::Uncertain])
+    );
 }
 
 #[test]

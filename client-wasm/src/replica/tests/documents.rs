@@ -226,7 +226,7 @@ fn waiting_patches_of_the_same_fields_are_one_entry() {
     assert_eq!(json(&server.object(&note())), r#"{"a":true,"b":true,"n":4}"#);
 }
 
-fn over_quota() -> RequestError {
+pub(super) fn over_quota() -> RequestError {
     RequestError::QuotaExceeded {
         quota: shoal_protocol::error::Quota::StoredBytes,
         scope: "app".into(),
@@ -236,18 +236,20 @@ fn over_quota() -> RequestError {
 
 #[test]
 fn a_write_over_a_quota_is_kept_beyond_its_session_and_delivered_when_there_is_room() {
-    for (days, outcome) in [(0, Outcome::Acked), (40, Outcome::AckedAtLeastOnce)] {
+    for days in [0, 40] {
         let (mut server, mut browser, _) = holding(Conflict::Siblings, r#"{"n":5}"#);
         let kept = write(&mut browser, vote("a"));
         fail(&mut server, &mut browser, false, over_quota());
         browser.now.wall.0 += days * DAY_MS;
         for _ in 0..3 {
+            browser.connect(&mut server);
+            browser.settle_store();
             fail(&mut server, &mut browser, false, over_quota());
         }
         assert_eq!(shown(&browser), r#"{"a":true,"n":6}"#);
 
         browser.settle(&mut server);
-        assert_eq!(browser.outcomes[&kept], [Outcome::Durable, outcome]);
+        assert_eq!(browser.outcomes[&kept], [Outcome::Durable, Outcome::Acked]);
         assert_eq!(json(&server.object(&note())), r#"{"a":true,"n":6}"#);
     }
 }

@@ -16,6 +16,10 @@ use shoal_protocol::object::{
 };
 use shoal_protocol::time::{Day, WallTime};
 
+pub(super) fn day_of(wall: WallTime) -> Day {
+    Day(u16::try_from(wall.day()).unwrap())
+}
+
 pub(super) struct Server {
     /// The horizon that reads name.
     horizon: Day,
@@ -106,11 +110,12 @@ impl Server {
             return Err(RequestError::SessionExpired);
         }
         let (place, delta, returned) = if let DataRequest::OperateOnCopy(operate) = request {
-            let delta = self.mint(wall, operate);
+            let mut delta = self.mint(wall, operate);
+            delta.set_trace(operate.addition.map(|addition| addition.trace(day_of(wall))));
             (&operate.place, delta.clone(), delta.encode())
         } else {
             let DataRequest::Write(write) = request else { panic!("not a write: {request:?}") };
-            (&write.place, self.check(grant, write)?, Bytes::new())
+            (&write.place, self.check(wall, grant, write)?, Bytes::new())
         };
         let whole = self.object(place);
         assert!(floors_known(&whole, &delta, Day::NONE), "a floor above every known total");
@@ -159,15 +164,23 @@ impl Server {
     }
 
     /// Returns the delta of a bound write, if its key has capacity for the session.
-    fn check(&self, grant: SessionGrant, write: &Write) -> Result<Object, RequestError> {
-        let delta = Object::decode(&write.delta).unwrap();
+    fn check(
+        &self,
+        wall: WallTime,
+        grant: SessionGrant,
+        write: &Write,
+    ) -> Result<Object, RequestError> {
+        let mut delta = Object::decode(&write.delta).unwrap();
         let presented = self.open(&write.place, &write.contexts);
         delta
             .authored_by(grant.actor, &presented, Day::NONE)
             .expect("a replica never claims more than it can prove");
         let stored = self.object(&write.place);
-        if write.copy_check.as_ref().is_some_and(|check| check.finds_copy_in(stored.context())) {
-            return Err(RequestError::WrittenByCopy);
+        if let Some(check) = &write.copy_check {
+            if check.finds_copy_in(&stored) || check.is_too_late_for(&stored, day_of(wall), wall) {
+                return Err(RequestError::WrittenByCopy);
+            }
+            delta.set_trace(Some(Dot { actor: grant.actor, n: delta.context().max(grant.actor) }));
         }
         let is_crowded = write.can_fall_back && self.limits.crowds_out(&stored, grant.actor);
         if is_crowded { Err(RequestError::Crowded) } else { Ok(delta) }

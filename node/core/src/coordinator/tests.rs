@@ -348,6 +348,7 @@ fn large_contexts_are_refused_before_they_are_decoded() {
         contexts: Vec::new(),
         offline: None,
         level: None,
+        addition: None,
     };
     let get = Get { place: place(), r: None, min_ctx: Some(EncodedContext(large)), level: None };
     for request in [DataRequest::OperateOnCopy(on_copy), DataRequest::Get(get)] {

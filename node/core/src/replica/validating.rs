@@ -74,7 +74,7 @@ impl<T: Clone> Replica<T> {
         // Two copies of a browser's store can send one write at the same moment, under two
         // sessions. Both have passed their coordinators' reads then, and only this replica sees
         // both.
-        if copy_check.is_some_and(|check| check.finds_copy_in(object.context())) {
+        if copy_check.is_some_and(|check| check.finds_copy_in(object)) {
             return Err(Refusal::Request(RequestError::WrittenByCopy).into());
         }
 

@@ -91,8 +91,8 @@ impl Object {
     /// # Errors
     /// See `AuthorError`.
     pub fn check_removal(&self, presented: &Context, horizon: Day) -> Result<(), AuthorError> {
-        // Without a context there is no live dot.
-        if self.context.is_empty() {
+        // Without a context there is no live dot. Only nodes add traces.
+        if self.context.is_empty() && self.traces.0.is_empty() {
             self.check_removals(None, presented, horizon)
         } else {
             Err(AuthorError::ForeignContent)

@@ -1,7 +1,7 @@
 //! Canonical encoding of objects.
 //!
-//! Shape: a version byte, then MessagePack `[actors, context, floor, body, gone]`; the floor and
-//! `gone` only if there are any. The floor is that of the context: a day that stands for the actors
+//! Shape: a version byte, then MessagePack `[actors, context, floor, body, gone, traces]`; the
+//! floor, `gone` and the traces only if there are any. The floor is that of the context: a day that stands for the actors
 //! that have ended by it. A dot names its actor by the actor's index in the table `actors`.
 //! `docs/formats/object.md` describes every byte.
 //! Invariant: an object has exactly one encoding, and `decode` accepts no other:
@@ -31,6 +31,7 @@ use crate::object::included::Included;
 use crate::object::join::DotStore;
 use crate::object::keyed::{FIELD_WEIGHT, Key, Keyed};
 use crate::object::register::Entry;
+use crate::object::traces::Traces;
 use crate::object::value::{ContentType, TypeTag, Value};
 use crate::object::{Object, PATCH_PARTS_MAX, Path};
 use crate::sorted::SortedMap;
@@ -80,24 +81,30 @@ impl Object {
         }
         let actors = ActorTable::new(actors.into_iter());
         let gone = self.settled_gone();
-        out.push(match (has_floor, gone.is_empty()) {
+        let has_traces = !self.traces.0.is_empty();
+        let version = match (has_floor, gone.is_empty()) {
             (true, _) => VERSION_WITH_FLOOR,
             (false, false) => VERSION_WITH_GONE,
             (false, true) => VERSION,
-        });
-        write_array(out, 3 + usize::from(has_floor) + usize::from(!gone.is_empty()));
+        };
+        out.push(if has_traces { version | WITH_TRACES } else { version });
+        let optional_count = usize::from(has_floor) + usize::from(!gone.is_empty());
+        write_array(out, 3 + optional_count + usize::from(has_traces));
         actors.write(out);
         self.context.write(out, &actors);
         write_body(out, &self.body, &actors);
         if !gone.is_empty() {
             write_gone(out, &gone);
         }
+        if has_traces {
+            self.traces.write(out);
+        }
     }
 
     /// Returns whether the context in these canonical bytes has a floor, without reading them.
     #[must_use]
     pub(crate) fn has_floor_in(input: &[u8]) -> bool {
-        input.first() == Some(&VERSION_WITH_FLOOR)
+        input.first().is_some_and(|version| version & !WITH_TRACES == VERSION_WITH_FLOOR)
     }
 
     /// Reads an object from its canonical bytes, and copies the values.
@@ -167,7 +174,7 @@ impl Object {
     /// Reads everything before the body. Skips the checks that `decode` has made when the bytes
     /// were accepted.
     fn read_head(reader: &mut Reader<'_>) -> Result<(ActorTable, Context), DecodeError> {
-        let version = reader.byte()?;
+        let (version, _has_traces) = read_version(reader)?;
         let _parts = reader.array()?;
         let actors = ActorTable::read(reader)?;
         let context = Context::read(reader, &actors, version == VERSION_WITH_FLOOR)?;
@@ -176,11 +183,8 @@ impl Object {
 
     fn read(mut reader: Reader<'_>, allowed: Allowed) -> Result<Self, DecodeError> {
         reader.allow(allowed.bounds);
-        let found = reader.byte()?;
-        if !(VERSION..=VERSION_WITH_FLOOR).contains(&found) {
-            return Err(DecodeError::Version { found });
-        }
-        let has_gone = match (found, reader.array()?) {
+        let (found, has_traces) = read_version(&mut reader)?;
+        let has_gone = match (found, reader.array()?.saturating_sub(usize::from(has_traces))) {
             (VERSION, 3) | (VERSION_WITH_FLOOR, 4) => false,
             (VERSION_WITH_GONE, 4) | (VERSION_WITH_FLOOR, 5) => true,
             _ => return Err(DecodeError::expected("[actors, context, body]")),
@@ -194,7 +198,8 @@ impl Object {
         let body = input.body(0)?;
         input.reader.allow(allowed.bounds);
         let gone = if has_gone { input.gone(allowed)? } else { Gone::default() };
-        let BodyReader { reader, actors, context, live, left: _ } = input;
+        let BodyReader { mut reader, actors, context, live, left: _ } = input;
+        let traces = if has_traces { Traces::read(&mut reader)? } else { Traces::default() };
         reader.finish()?;
 
         check_distinct(live)?;
@@ -211,8 +216,18 @@ impl Object {
                 return Err(DecodeError::not_canonical("the actor table has no unused actors"));
             }
         }
-        Ok(Self { gone, ..Self::new(context, body) })
+        Ok(Self { gone, traces, ..Self::new(context, body) })
     }
+}
+
+/// Reads the first byte. Returns the version, and whether the object has traces.
+fn read_version(reader: &mut Reader<'_>) -> Result<(u8, bool), DecodeError> {
+    let found = reader.byte()?;
+    let version = found & !WITH_TRACES;
+    if !(VERSION..=VERSION_WITH_FLOOR).contains(&version) {
+        return Err(DecodeError::Version { found });
+    }
+    Ok((version, found != version))
 }
 
 impl Serialize for Object {
@@ -517,6 +532,8 @@ const VERSION: u8 = 1;
 const VERSION_WITH_GONE: u8 = 2;
 /// Version of objects whose context has a floor.
 const VERSION_WITH_FLOOR: u8 = 3;
+/// Added to the version of objects with traces.
+const WITH_TRACES: u8 = 4;
 /// The number of the removal marks in a field. It follows those of the types.
 const MARKS_TAG: u8 = 6;
 const ASCENDING: DecodeError =

@@ -44,7 +44,7 @@ impl Object {
         body.each_dot(|dot| context.insert(dot));
 
         let gone = self.settled_gone().unknown_to(&old.gone);
-        Self { gone, ..Self::new(context, body) }
+        Self { gone, traces: self.traces.unknown_to(&old.traces), ..Self::new(context, body) }
     }
 
     /// Previews the merge of `delta` without copying the whole object. The result has the body

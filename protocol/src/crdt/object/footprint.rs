@@ -74,18 +74,21 @@ impl Footprint {
 }
 
 impl Object {
-    /// Returns the context, and the content in `footprint`. The work does not depend on the other
-    /// content.
+    /// Returns the context, the traces, and the content in `footprint`. The work does not depend on
+    /// the other content.
     #[must_use]
     pub fn excerpt(&self, footprint: &Footprint) -> Self {
-        Self::new(self.context.clone(), self.body.excerpt(&footprint.0, 0))
+        let body = self.body.excerpt(&footprint.0, 0);
+        Self { traces: self.traces.clone(), ..Self::new(self.context.clone(), body) }
     }
 
     /// Returns whether this excerpt has the same content as `other`, and has seen all that `other`
     /// has.
     #[must_use]
     pub fn subsumes(&self, other: &Self) -> bool {
-        self.body == other.body && self.context.covers_all(&other.context)
+        self.body == other.body
+            && self.context.covers_all(&other.context)
+            && other.traces.unknown_to(&self.traces).0.is_empty()
     }
 }
 

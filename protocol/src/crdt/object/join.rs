@@ -44,7 +44,11 @@ impl Object {
     /// object.
     pub fn merge_into(&mut self, delta: &Self) {
         // The object is empty: copying the delta is several times cheaper than merging each part.
-        if self.context.is_empty() && self.body.is_empty() && self.gone.is_empty() {
+        if self.context.is_empty()
+            && self.body.is_empty()
+            && self.gone.is_empty()
+            && self.traces.0.is_empty()
+        {
             self.clone_from(delta);
             return;
         }
@@ -70,6 +74,7 @@ impl Object {
         // are still missing.
         self.context.join(&delta.context);
         self.gone.merge(&delta.gone, &self.context);
+        self.traces.merge(&delta.traces);
     }
 
     /// Returns the live dots that `delta` covers or declares gone. A merge removes them, except

@@ -27,6 +27,7 @@ impl Object {
         }
         let rest = Self {
             gone: self.gone.clone(),
+            traces: self.traces.clone(),
             ..Self::new(self.context.clone(), without_removed(&self.body))
         };
         encoded_bytes.saturating_sub(rest.encode().len())

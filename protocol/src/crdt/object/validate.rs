@@ -287,7 +287,7 @@ fn validate_joined(
         current.context.ranges_count() - known.ranges_count() + joined.context.ranges_count();
     let bytes = joined.weight + CONTEXT_RANGE_WEIGHT * ranges_count;
     let grows = bytes > limit(limits.object_bytes_max, removes)
-        && bytes > current.weight() - current.gone.weight();
+        && bytes > current.weight + CONTEXT_RANGE_WEIGHT * current.context.ranges_count();
     // Reset cells stay until tombstone GC. A write without additions can use the reserve in their
     // place.
     let fits_without_resets = || {

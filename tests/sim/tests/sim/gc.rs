@@ -14,6 +14,7 @@ use std::ops::Range;
 use shoal_core::gc::GcConfig;
 use shoal_core::rules::Rule;
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::healing::AwaitedMember;
 use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::object::{Conflict, Operation, View};
@@ -117,6 +118,21 @@ fn a_counter_keeps_its_value_and_purges_its_visitors() {
         // The visitors of one day have become one sum.
         assert_eq!((object.context().actors().count(), object.live().len() as i64), (0, week));
     }
+}
+
+fn a_copy_is_recognized_after_its_original_was_purged() -> bool {
+    let (mut stage, keyspace) = cluster(3, USUAL);
+    let place = Stage::place(keyspace, 0);
+    let add = Operation::CounterAdd { by: 5 };
+    assert_eq!(stage.send_from_copies(&[0], &place, &add), [Ok(())]);
+    for _ in 0..3 {
+        stage.visit(keyspace, 0, &Operation::CounterAdd { by: 1 });
+    }
+    stage.purge(SESSION_DAYS);
+    assert_eq!(stage.read_through(1, keyspace, 0).unwrap().context().actors().count(), 0);
+
+    stage.send_from_copies(&[1], &place, &add) == [Err(RequestError::WrittenByCopy)]
+        && view(&mut stage, keyspace, 0) == View::Counter(8)
 }
 
 #[test]
@@ -232,6 +248,7 @@ macro_rules! scripts {
 pub(crate) use scripts;
 
 scripts! {
+    a_restored_browser_repeats_nothing_after_weeks: a_copy_is_recognized_after_its_original_was_purged needs CheckedWritesLeaveTraces;
     a_day_stays_open_until_its_hints_are_delivered: old_hints_bring_nothing_back needs HintsFirst;
     a_day_is_settled_only_by_anti_entropy: a_replica_that_missed_deletes_brings_nothing_back needs SettlesByAntiEntropy;
 }

@@ -576,6 +576,7 @@ fn each_kind_of_write_and_its_repetition_end_with_a_read_only_in_the_scope_of_th
             contexts: Vec::new(),
             offline: None,
             level: None,
+            addition: None,
         };
         // The node turns this into a bound write, as sessions and browsers send them.
         let numbered = DataRequest::Numbered {

@@ -57,6 +57,7 @@ fn every_form_of_a_create_needs_a_quorum_that_lacks_the_key() {
             contexts: Vec::new(),
             offline,
             level: None,
+            addition: None,
         })
     };
     let offline = Box::new(OfflineTerms { date: Hlc(1), removal: Object::default().encode() });
@@ -182,7 +183,7 @@ fn a_create_is_neither_a_restore_nor_the_delete_of_an_expiring_keyspace() {
 }
 
 fn checked_write(minted: Vec<Dot>) -> DataRequest {
-    let copy_check = Some(Box::new(CopyCheck { minted, after: 0 }));
+    let copy_check = Some(Box::new(CopyCheck { minted, ..CopyCheck::default() }));
     DataRequest::Write(client::Write { copy_check, ..bound(put(1).encode()) })
 }
 

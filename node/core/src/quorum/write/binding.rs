@@ -55,7 +55,7 @@ impl Write {
         cluster: ClusterView<'_>,
         request: OperateOnCopy,
     ) -> Result<Self, RequestError> {
-        let OperateOnCopy { place, operation, seen, contexts, offline, level } = request;
+        let OperateOnCopy { place, operation, seen, contexts, offline, level, addition } = request;
         let info = validate::keyspace(cluster, place.keyspace)?;
 
         // The client says what its copy has `seen`. Believe only the part that its sealed contexts
@@ -86,6 +86,7 @@ impl Write {
         };
         let mut write = Self::unbound(cluster, info, operate, observed, offline)?;
         write.content.returns_delta = true;
+        write.content.trace = addition.map(|addition| addition.trace(cluster.calendar.today));
         Ok(write)
     }
 
@@ -189,7 +190,7 @@ impl Write {
         cluster: ClusterView<'_>,
         read: Result<ClientResponse, RequestError>,
     ) -> Result<(), RequestError> {
-        self.check_for_copy(&read)?;
+        self.check_for_copy(cluster, &read)?;
         self.try_on(cluster, &read)?;
         let conflict = self.conflict(cluster);
         let wall = cluster.now.wall;
@@ -254,12 +255,17 @@ impl Write {
     /// that again, but it may have missed such a write.
     fn check_for_copy(
         &self,
+        cluster: ClusterView<'_>,
         read: &Result<ClientResponse, RequestError>,
     ) -> Result<(), RequestError> {
         let Some(check) = self.content.payload.copy_check() else { return Ok(()) };
+        let may_have_copy = |found: Object| {
+            check.finds_copy_in(&found)
+                || check.is_too_late_for(&found, cluster.calendar.today, cluster.now.wall)
+        };
         match read {
             Ok(ClientResponse::Got(got))
-                if Object::context_in(&got.object).is_ok_and(|seen| check.finds_copy_in(&seen)) =>
+                if Object::decode_shared(&got.object).is_ok_and(may_have_copy) =>
             {
                 Err(RequestError::WrittenByCopy)
             }
@@ -337,7 +343,13 @@ impl Write {
     }
 
     /// Makes `delta` the content of the write. From now on it is a write like that of a session.
-    fn take_delta(&mut self, decoded: &Object, delta: Bytes) {
+    fn take_delta(&mut self, decoded: &Object, mut delta: Bytes) {
+        // A replica that has stored the delta already gets the trace by repair, before any purge.
+        if self.content.trace.is_some() {
+            let mut traced = decoded.clone();
+            traced.set_trace(self.content.trace);
+            delta = traced.encode();
+        }
         self.content.version = Some(WriteVersion::of(decoded));
         self.content.payload = Payload::of_delta(delta);
     }

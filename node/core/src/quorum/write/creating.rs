@@ -5,7 +5,7 @@
 //! them end in `Write::new`.
 
 use shoal_protocol::address::Place;
-use shoal_protocol::causality::Context;
+use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::client::{self, CopyCheck, KeyspaceInfo, QuorumMode, check_contexts};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, NodeId};
@@ -63,8 +63,12 @@ impl Write {
             && write.contexts.is_empty()
             && !write.is_restore
             && info.spec.is_relaxed_write(write.w, write.quorum);
+        let is_noted = is_unread && delta.note_as_unread();
+        let is_traced = write.copy_check.is_some() && !Rule::CheckedWritesLeaveTraces.is_broken();
+        let trace = is_traced.then(|| Dot { actor: session, n: delta.context().max(session) });
+        let is_changed = delta.set_trace(trace) || is_noted;
         let payload = Payload::Bound {
-            delta: if is_unread && delta.note_as_unread() { delta.encode() } else { write.delta },
+            delta: if is_changed { delta.encode() } else { write.delta },
             optional_session: write.can_fall_back.then_some(session),
             must_win,
             has_read: write.has_read,
@@ -171,6 +175,7 @@ impl Write {
                 cause: ApplyCause::Write,
                 version: None,
                 returns_delta: false,
+                trace: None,
             },
             quorum: WriteQuorum {
                 w: wanted.w,

@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
-use shoal_protocol::causality::Context;
+use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::client::{CopyCheck, OfflineTerms};
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::object::{Object, Operation, SeenTotals};
@@ -28,6 +28,8 @@ pub(super) struct WriteContent {
     pub(super) version: Option<WriteVersion>,
     /// Whether the response contains the delta, for a client that merges it into its own copy.
     pub(super) returns_delta: bool,
+    /// The trace that the delta gets once a replica has bound it.
+    pub(super) trace: Option<Dot>,
 }
 
 /// The version of a write: its context, which does the work of Dynamo's vector clock, and its date.

@@ -76,6 +76,7 @@ impl Write {
             let mut strict = Self::new(cluster, info, self.place.clone(), wanted, payload)?;
             strict.content.version = self.content.version.take();
             strict.content.returns_delta = self.content.returns_delta;
+            strict.content.trace = self.content.trace;
             strict.document_write = self.document_write.take();
             strict.is_relaxed = false;
             *self = strict;

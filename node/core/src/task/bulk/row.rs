@@ -298,6 +298,7 @@ impl RowChange {
             contexts: vec![got.context],
             offline: Some(Box::new(OfflineTerms { date, removal })),
             level: self.level,
+            addition: None,
         };
         Ok(RowStep::Request(stage, Box::new(DataRequest::OperateOnCopy(operate))))
     }

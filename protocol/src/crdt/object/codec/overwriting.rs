@@ -33,7 +33,8 @@ impl Object {
     /// which the delta removes or beats.
     #[must_use]
     pub fn overwrite(&self, stored: &[u8]) -> Option<(Bytes, Context)> {
-        self.only_value().filter(|_| self.gone.is_empty() && self.context.floor().is_none())?;
+        let is_plain = self.gone.is_empty() && self.traces.0.is_empty();
+        self.only_value().filter(|_| is_plain && self.context.floor().is_none())?;
         let (dot, entry) = self.body.register.iter().next()?;
 
         let mut reader = Reader::new(stored);
@@ -77,7 +78,8 @@ impl Object {
 }
 
 impl<'a> SplitHead<'a> {
-    /// Reads everything before the body. Returns `None` if the object has pending removals.
+    /// Reads everything before the body. Returns `None` if the object has pending removals or
+    /// traces.
     fn read(reader: &mut Reader<'a>, stored: &'a [u8], delta: &Context) -> Option<Self> {
         let has_floor = match (reader.byte().ok()?, reader.array().ok()?) {
             (VERSION, 3) => false,

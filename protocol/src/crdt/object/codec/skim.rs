@@ -12,7 +12,7 @@ mod plain_field;
 
 use bytes::Bytes;
 
-use super::{Allowed, BodyReader, DEPTH_MAX, VERSION, VERSION_WITH_FLOOR};
+use super::{Allowed, BodyReader, DEPTH_MAX, VERSION_WITH_FLOOR, read_version};
 use crate::msgpack::{DecodeError, Kind, Reader};
 use crate::object::join::DotStore;
 use crate::object::keyed::FIELD_WEIGHT;
@@ -346,12 +346,9 @@ impl Object {
 
     /// Passes over everything before the body.
     fn skip_head(reader: &mut Reader<'_>) -> Result<(), DecodeError> {
-        let found = reader.byte()?;
-        if !(VERSION..=VERSION_WITH_FLOOR).contains(&found) {
-            return Err(DecodeError::Version { found });
-        }
+        let (version, _has_traces) = read_version(reader)?;
         reader.array()?;
-        reader.skip(2 + usize::from(found == VERSION_WITH_FLOOR))
+        reader.skip(2 + usize::from(version == VERSION_WITH_FLOOR))
     }
 }
 

@@ -48,7 +48,8 @@ impl Stage {
             level: None,
         };
         let bound = Session::new(grant).bind(client_clock(self.now(), 0), &intent);
-        let check = CopyCheck { minted: vec![Dot { actor: grant.actor, n: u64::MAX }], after: 0 };
+        let minted = vec![Dot { actor: grant.actor, n: u64::MAX }];
+        let check = CopyCheck { minted, ..CopyCheck::default() };
         let write = Write {
             copy_check: Some(Box::new(check)),
             ..bound.expect("the operation is valid").request()

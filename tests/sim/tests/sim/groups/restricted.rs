@@ -251,6 +251,7 @@ fn the_removal_of_an_offline_write_takes_only_listed_fields() {
                 contexts: vec![got.context],
                 offline: Some(Box::new(terms)),
                 level: None,
+                addition: None,
             };
             expect(teams, EVE, ClientRequest::Data(DataRequest::OperateOnCopy(request)), wanted)?;
         }

@@ -129,6 +129,7 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
                 contexts: Vec::new(),
                 offline: None,
                 level: None,
+                addition: None,
             })
         }
         DataRequest::OperateOnCopy(_) => {
