@@ -70,8 +70,10 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 }
 
 async fn serve(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    // The client has a span for each call, which costs time and names the partition key.
+    let filter = format!("shoal_client=warn,{}", args.log);
     let filter =
-        EnvFilter::try_new(&args.log).map_err(|error| Failure::usage(format!("--log: {error}")))?;
+        EnvFilter::try_new(filter).map_err(|error| Failure::usage(format!("--log: {error}")))?;
     begin(filter, args.log_format);
     allow_all_open_files();
     let mut stop = server_stops()?;

@@ -152,7 +152,7 @@ impl Callers {
 }
 
 /// Locks a mutex. No code panics between two changes of what one protects.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

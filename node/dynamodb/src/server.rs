@@ -16,6 +16,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -160,11 +161,8 @@ impl Connection {
 
     async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin, is_tls: bool) {
         let Self { front, peer, mut stopping } = self;
-        let link = guard::Link { peer: peer.ip().to_canonical(), is_tls };
-        let service = service_fn(move |request| {
-            let front = Arc::clone(&front);
-            async move { Ok::<_, Infallible>(front.respond(link, request).await) }
-        });
+        let link = guard::Link::new(peer.ip().to_canonical(), is_tls);
+        let service = service_fn(|request| front.respond(&link, request).map(Ok::<_, Infallible>));
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIME_MAX);
         builder.max_buf_size(HEADERS_BYTES_MAX);

@@ -15,6 +15,8 @@ use crate::value::stored::to_hex;
 
 /// The signature of a request, before it is verified.
 pub struct Authorization<'a> {
+    /// `ID/SCOPE`. Equal credentials have the same `SigningKey`.
+    pub credential: &'a str,
     /// Names the secret.
     pub access_key_id: &'a str,
     /// `DAY/REGION/SERVICE/aws4_request`.
@@ -25,6 +27,10 @@ pub struct Authorization<'a> {
     timestamp: &'a str,
     headers: &'a HeaderMap,
 }
+
+/// What a secret access key signs with, on one day and in one region.
+#[derive(Debug)]
+pub struct SigningKey(hmac::Key);
 
 impl<'a> Authorization<'a> {
     /// Reads the signature, and checks all that needs neither the secret nor the body. `now_s` is
@@ -38,12 +44,13 @@ impl<'a> Authorization<'a> {
         let parameters =
             parameters.ok_or_else(|| incomplete(format!("the algorithm {ALGORITHM}")))?;
 
-        let credential = parameter(parameters, "Credential")?.split_once('/');
+        let credential = parameter(parameters, "Credential")?;
         let (access_key_id, scope) =
-            credential.ok_or_else(|| incomplete("a credential's scope"))?;
+            credential.split_once('/').ok_or_else(|| incomplete("a credential's scope"))?;
         let signature = from_hex(parameter(parameters, "Signature")?).ok_or_else(mismatch)?;
         let timestamp = headers.get("x-amz-date").and_then(|value| value.to_str().ok());
         let authorization = Self {
+            credential,
             access_key_id,
             scope,
             signed_headers: parameter(parameters, "SignedHeaders")?,
@@ -102,27 +109,38 @@ impl<'a> Authorization<'a> {
         Ok(())
     }
 
-    /// Checks that the request was signed with this secret access key.
-    pub fn verify(&self, secret: &str, body: &[u8]) -> Result<()> {
-        let request_hash = hex_hash(&self.canonical_request(body));
-        let signed = [ALGORITHM, self.timestamp, self.scope, &request_hash].join("\n");
-
+    /// Derives the key for this request's scope from a secret access key.
+    pub fn signing_key(&self, secret: &str) -> SigningKey {
         // Each part of the scope narrows the key.
         let mut key = hmac::Key::new(hmac::HMAC_SHA256, format!("AWS4{secret}").as_bytes());
         for part in self.scope.split('/') {
             key = hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&key, part.as_bytes()).as_ref());
         }
-        hmac::verify(&key, signed.as_bytes(), &self.signature).map_err(|_| mismatch())
+        SigningKey(key)
+    }
+
+    /// Checks that the request was signed with this key.
+    pub fn verify(&self, key: &SigningKey, body: &[u8]) -> Result<()> {
+        let request_hash = hex_hash(&self.canonical_request(body));
+        let signed = [ALGORITHM, self.timestamp, self.scope, &request_hash].join("\n");
+        hmac::verify(&key.0, signed.as_bytes(), &self.signature).map_err(|_| mismatch())
     }
 
     fn canonical_request(&self, body: &[u8]) -> Vec<u8> {
-        let mut text = b"POST\n/\n\n".to_vec();
+        let mut text = Vec::with_capacity(USUAL_CANONICAL_BYTES);
+        text.extend_from_slice(b"POST\n/\n\n");
         for name in self.signed_headers.split(';') {
-            let values = self.headers.get_all(name).iter();
-            let values: Vec<_> = values.map(|value| with_single_spaces(value.as_bytes())).collect();
-            text.extend([name.as_bytes(), b":", &values.join(&b','), b"\n"].concat());
+            text.extend_from_slice(name.as_bytes());
+            text.push(b':');
+            for (index, value) in self.headers.get_all(name).iter().enumerate() {
+                text.extend((index > 0).then_some(b','));
+                write_with_single_spaces(value.as_bytes(), &mut text);
+            }
+            text.push(b'\n');
         }
-        text.extend(["\n", self.signed_headers, "\n", &hex_hash(body)].concat().bytes());
+        for part in ["\n", self.signed_headers, "\n", &hex_hash(body)] {
+            text.extend_from_slice(part.as_bytes());
+        }
         text
     }
 }
@@ -134,9 +152,12 @@ fn parameter<'a>(parameters: &'a str, name: &str) -> Result<&'a str> {
     value.ok_or_else(|| incomplete(format!("'{name}' parameter")))
 }
 
-fn with_single_spaces(value: &[u8]) -> Vec<u8> {
+fn write_with_single_spaces(value: &[u8], text: &mut Vec<u8>) {
     let words = value.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-    words.collect::<Vec<_>>().join(&b' ')
+    for (index, word) in words.enumerate() {
+        text.extend((index > 0).then_some(b' '));
+        text.extend_from_slice(word);
+    }
 }
 
 /// Reads `YYYYMMDDTHHMMSSZ`.
@@ -176,5 +197,7 @@ fn mismatch() -> Error {
 }
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+/// Room for the headers that SDKs sign.
+const USUAL_CANONICAL_BYTES: usize = 512;
 /// As at AWS. A request that was overheard can be replayed for so long.
 const SKEW_S_MAX: i64 = 15 * 60;

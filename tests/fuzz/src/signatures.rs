@@ -19,7 +19,7 @@ pub fn check(input: &[u8]) -> bool {
 
     let secret = GatewaySecret::new(&[b'a'; 32]).expect("the secret is long enough");
     assert_eq!(secret.token(authorization.access_key_id), None, "an access key was forged");
-    if authorization.verify("secret", body).is_err() {
+    if authorization.verify(&authorization.signing_key("secret"), body).is_err() {
         return false;
     }
     let target = headers["x-amz-target"].as_bytes().trim_ascii();

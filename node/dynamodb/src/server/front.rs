@@ -50,7 +50,7 @@ impl Front {
         }
     }
 
-    pub(super) async fn respond(&self, link: Link, request: Request<Incoming>) -> HttpResponse {
+    pub(super) async fn respond(&self, link: &Link, request: Request<Incoming>) -> HttpResponse {
         // Load balancers use any name for the gateway, and these responses contain no data.
         match (request.method(), request.uri().path()) {
             (&Method::GET, "/healthz") => return text(StatusCode::OK, "ok\n"),
@@ -84,7 +84,7 @@ impl Front {
         }
     }
 
-    async fn serve_operation(&self, link: Link, request: Request<Incoming>) -> HttpResponse {
+    async fn serve_operation(&self, link: &Link, request: Request<Incoming>) -> HttpResponse {
         let began = Instant::now();
         let operation = operations::named(target(request.headers()));
         let operation = operation.map_or("other", |operation| operation.name);
@@ -100,7 +100,7 @@ impl Front {
         self.json(result)
     }
 
-    async fn perform(&self, link: Link, request: Request<Incoming>) -> Result<Reply> {
+    async fn perform(&self, link: &Link, request: Request<Incoming>) -> Result<Reply> {
         let (head, body) = request.into_parts();
         let claim = self.guard.claim(link, &head.headers)?;
         let body = receive(body, self.arriving.empty_share()).await?;

@@ -5,6 +5,7 @@
 //! sends that name as the `Host`.
 
 use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use hyper::HeaderMap;
@@ -13,8 +14,9 @@ use hyper::http::uri::Authority;
 use ipnet::IpNet;
 
 use crate::access_key::GatewaySecret;
+use crate::caller::locked;
 use crate::error::{Error, Exception, Result};
-use crate::signature::Authorization;
+use crate::signature::{Authorization, SigningKey};
 
 /// The settings for access.
 pub(super) struct Guard {
@@ -22,17 +24,31 @@ pub(super) struct Guard {
     pub(super) trusted_proxies: Vec<IpNet>,
 }
 
-/// The way by which a request has come.
-#[derive(Clone, Copy, Debug)]
+/// The connection by which a request has come.
 pub(super) struct Link {
     pub(super) peer: IpAddr,
-    pub(super) is_tls: bool,
+    is_tls: bool,
+    /// That of the last request. An SDK signs with the same key for a whole day.
+    signer: Mutex<Option<Arc<Signer>>>,
+}
+
+/// What follows from the credential in a request's header.
+struct Signer {
+    credential: String,
+    token: String,
+    key: SigningKey,
 }
 
 /// A token whose holder may have signed a request. The body is needed to tell.
 pub(super) struct Claim<'a> {
-    token: String,
+    signer: Arc<Signer>,
     authorization: Authorization<'a>,
+}
+
+impl Link {
+    pub(super) fn new(peer: IpAddr, is_tls: bool) -> Self {
+        Self { peer, is_tls, signer: Mutex::default() }
+    }
 }
 
 impl Guard {
@@ -53,7 +69,7 @@ impl Guard {
     /// Returns the token that a request names; `None` if the gateway needs none.
     pub(super) fn claim<'a>(
         &self,
-        link: Link,
+        link: &Link,
         headers: &'a HeaderMap,
     ) -> Result<Option<Claim<'a>>> {
         let Some(secret) = &self.secret else { return Ok(None) };
@@ -66,19 +82,32 @@ impl Guard {
 
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let authorization = Authorization::parse(headers, now.as_secs().cast_signed())?;
+        let mut last = locked(&link.signer);
+        let signer = match last.take().filter(|last| last.credential == authorization.credential) {
+            Some(signer) => signer,
+            None => Arc::new(Signer::of(&authorization, secret)?),
+        };
+        *last = Some(Arc::clone(&signer));
+        Ok(Some(Claim { signer, authorization }))
+    }
+}
+
+impl Signer {
+    fn of(authorization: &Authorization<'_>, secret: &GatewaySecret) -> Result<Self> {
         let token = secret.token(authorization.access_key_id).ok_or_else(|| {
             let message = "The security token included in the request is invalid.";
             Error::new(Exception::UnrecognizedClient, message)
         })?;
-        Ok(Some(Claim { token, authorization }))
+        let key = authorization.signing_key(&token);
+        Ok(Self { credential: authorization.credential.to_owned(), token, key })
     }
 }
 
 impl Claim<'_> {
     /// Returns the token if it has signed this body.
     pub(super) fn verify(self, body: &[u8]) -> Result<String> {
-        self.authorization.verify(&self.token, body)?;
-        Ok(self.token)
+        self.authorization.verify(&self.signer.key, body)?;
+        Ok(self.signer.token.clone())
     }
 }
 
@@ -110,8 +139,8 @@ mod tests {
             trusted_proxies: vec!["198.51.100.0/24".parse().unwrap()],
         };
         let refusal = |peer: &str, is_tls| {
-            let link = Link { peer: peer.parse().unwrap(), is_tls };
-            guard.claim(link, &HeaderMap::new()).err().unwrap().exception
+            let link = Link::new(peer.parse().unwrap(), is_tls);
+            guard.claim(&link, &HeaderMap::new()).err().unwrap().exception
         };
         assert_eq!(refusal("192.0.2.1", false), Exception::AccessDenied);
         for (peer, is_tls) in [("192.0.2.1", true), ("198.51.100.7", false), ("::1", false)] {
