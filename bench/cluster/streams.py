@@ -42,9 +42,8 @@ def stream_goals(binary: pathlib.Path, seconds: int, rounds: int) -> None:
 
         began = time.monotonic()
         read_rate = records_count(servers) / (time.monotonic() - began)
-        delays = delays_ms(servers, max(1, round(logged_rate / 2)), seconds * rounds)
+        writes, delays = probe_times_ms(servers, max(1, round(logged_rate / 2)), seconds * rounds)
 
-    p99 = statistics.quantiles(delays, n=100, method="inclusive")[-1]
     table(
         ["", "result", "goal", "from"],
         [
@@ -56,9 +55,15 @@ def stream_goals(binary: pathlib.Path, seconds: int, rounds: int) -> None:
             ],
             [
                 "response to record, p99, at half that load",
-                f"{p99:.0f} ms",
+                f"{p99(delays):.0f} ms",
                 "50 ms",
                 f"{len(delays):,} writes, median {statistics.median(delays):.0f} ms",
+            ],
+            [
+                "request to response of these writes, p99",
+                f"{p99(writes):.0f} ms",
+                "",
+                f"median {statistics.median(writes):.0f} ms",
             ],
             [
                 "records that one reader catches up / writes",
@@ -68,6 +73,10 @@ def stream_goals(binary: pathlib.Path, seconds: int, rounds: int) -> None:
             ],
         ],
     )
+
+
+def p99(times: list[float]) -> float:
+    return statistics.quantiles(times, n=100, method="inclusive")[-1]
 
 
 def run(servers: Servers, *arguments: str) -> None:
@@ -99,18 +108,20 @@ def await_records(servers: Servers, count: int) -> None:
             fail(f"{count} writes have only {found} records")
 
 
-def delays_ms(servers: Servers, rate: int, seconds: int) -> list[float]:
-    """Returns the times from the responses of single writes to their records, beside a load. The
-    reader gets the records of the load, too.
+def probe_times_ms(servers: Servers, rate: int, seconds: int) -> tuple[list[float], list[float]]:
+    """Returns how long single writes take beside a load, and the times from their responses to
+    their records. The reader gets the records of the load, too.
     """
     token = servers.run("token", "create", "probes", "--grant", "write:logged")[0]["token"]
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
     connection = http.client.HTTPConnection("127.0.0.1", servers.ports[0], timeout=WAIT_SECONDS)
+    requested: dict[str, float] = {}
     responded: dict[str, float] = {}
     arrived: dict[str, float] = {}
 
     def probe() -> None:
         key = f"probe-{len(responded)}"
+        requested[key] = time.monotonic()
         connection.request("PUT", f"/v1/data/logged/{key}", b"1", headers)
         response = connection.getresponse()
         body = response.read()
@@ -150,4 +161,8 @@ def delays_ms(servers: Servers, rate: int, seconds: int) -> list[float]:
         reader.kill()
         reader.wait()
         connection.close()
-    return [1000 * (arrived[key] - at) for key, at in responded.items() if key not in early]
+    timed = responded.keys() - early
+    return (
+        [1000 * (responded[key] - requested[key]) for key in timed],
+        [1000 * (arrived[key] - responded[key]) for key in timed],
+    )
