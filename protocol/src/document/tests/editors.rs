@@ -1,6 +1,8 @@
 //! Tests of puts that keep edits: with the contexts that HTTP gives out, and at their limits.
 //! `protocol/tests/laws/fields/editors.rs` tries all short histories.
 
+use shoal_testkit::tier;
+
 use crate::causality::{Context, Dot};
 use crate::document::{Document, merge_patch, whole_write};
 use crate::error::RequestError;
@@ -159,7 +161,7 @@ fn puts_keep_thousands_of_scattered_elements_also_after_tombstone_gc() {
     for is_purged in [false, true] {
         let mut key = Key::with(r#"{"n":0,"tags":[]}"#);
         let mut ada = key.read();
-        for element in 0..5_000 {
+        for element in 0..tier::count("elements", [1_500, 1_500, 5_000]) {
             key.write_as(Actor::session(0, 99), &edit(1, element), None).unwrap();
         }
         let expected = key.shown();

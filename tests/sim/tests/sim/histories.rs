@@ -91,13 +91,13 @@ fn a_changing_cluster_keeps_its_promises_in_histories_which_see_every_change() {
 /// stay away until the end.
 #[test]
 fn a_cluster_keeps_its_promises_in_histories_which_see_every_fault() {
-    cover(0..200, [1, 8, 25], Options::default(), FAULTS);
+    cover(0..200, [1, 4, 25], Options::default(), FAULTS);
 }
 
 #[test]
 fn documents_and_queries_keep_their_promises_in_a_changing_cluster() {
     // Seed 5 is the first one that wipes a disk.
-    cover(5..105, [2, 2, 8], Options { documents: true, ..MIX }, QUERIES);
+    cover(5..105, [1, 1, 8], Options { documents: true, ..MIX }, QUERIES);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn documents_and_queries_keep_their_promises_with_tombstone_gc() {
 /// The seed chooses the clients.
 #[test]
 fn regions_keep_their_promises_in_histories_which_see_every_fault() {
-    cover(0..300, [1, 4, 20], Options { regions: true, ..Options::default() }, REGIONS);
+    cover(0..300, [1, 2, 20], Options { regions: true, ..Options::default() }, REGIONS);
 }
 
 /// In this history the nodes of a lost region once stayed members, because gossip declared them
@@ -191,17 +191,18 @@ fn watchers_have_seen_the_final_state_of_every_key() {
 #[test]
 fn a_cluster_keeps_its_promises_while_the_requests_of_several_tenants_wait_in_queues() {
     let busy = Options { tenants: true, ..MIX };
-    let count = tier::count("seeds of each kind", [1, 1, 2]);
     cover(0..200, [1, 1, 8], busy, &["iterations that left work waiting", "crashes"]);
-    play(200..200 + count, Options { watches: true, ..busy });
-    play(225..225 + count, Options { consistent: true, ..busy });
+    if tier::is_release() {
+        play(200..202, Options { watches: true, ..busy });
+        play(225..227, Options { consistent: true, ..busy });
+    }
 }
 
 /// In every tenth history, one session crowds a key.
 #[test]
 fn a_write_to_a_crowded_key_counts_twice_only_after_an_unknown_outcome() {
     let events = ["fallen back", "fallen back after an unknown outcome"];
-    cover((202..1_200).step_by(10), [1, 5, 30], Options::default(), &events);
+    cover((202..1_200).step_by(10), [1, 1, 30], Options::default(), &events);
 }
 
 #[test]

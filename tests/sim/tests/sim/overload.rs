@@ -6,17 +6,8 @@ use std::time::Duration;
 use shoal_sim::cluster::overload::{SPIKES, WORKLOADS, Workload};
 use shoal_testkit::tier;
 
-/// The workloads that lower tiers run, too. They cover each queue, and take little real time.
-const FIRST: [&str; 8] = [
-    "subjects",
-    "two-readers",
-    "large-reads",
-    "two-writers",
-    "batches",
-    "reports",
-    "watches",
-    "hang-ups",
-];
+/// The workloads that the landing tier runs, too: one for processors, links and disks each.
+const FIRST: [&str; 3] = ["subjects", "two-readers", "two-writers"];
 /// The most idle time of the workloads that keep no single device 95 % busy; see
 /// docs/design/testing.md#fairness.
 const UNSATURATED: [(&str, f64); 3] =
@@ -53,7 +44,7 @@ fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lo
 fn credentials_share_processors_links_and_disks_by_their_weights() {
     for name in ["subjects", "two-readers", "two-writers"]
         .into_iter()
-        .take(tier::count("workloads", [1, 2, 3]))
+        .take(tier::count("workloads", [1, 1, 3]))
     {
         let light = Workload::named(name).unwrap().share_with(25);
         let heavy = Workload::named(name).unwrap().share_with(400);
@@ -66,7 +57,7 @@ fn credentials_share_processors_links_and_disks_by_their_weights() {
 
 #[test]
 fn an_overload_ends_after_its_spike_although_clients_time_out_and_retry() {
-    for spike in SPIKES.iter().take(tier::count("spikes", [1, 3, SPIKES.len()])) {
+    for spike in SPIKES.iter().take(tier::count("spikes", [1, 1, SPIKES.len()])) {
         let figures = spike.measure(0);
         assert!(figures.timeouts_count + figures.errors_count > 0, "no overload: {figures:#?}");
         assert!(figures.findings.is_empty(), "{figures:#?}");
