@@ -153,6 +153,7 @@ impl Replica {
             // Other keys are reported with their page. This one shows the row merged with local
             // writes.
             if self.outbox.is_open(&place) {
+                self.give_up_copied_additions(&place, &object, out);
                 self.preview_reads(&place);
                 out.push(Effect::Changed(place.clone()));
             }

@@ -19,7 +19,10 @@
 //!
 //! Source: docs/design/browser.md#older-copies-of-the-store.
 
+use bytes::Bytes;
+use shoal_protocol::address::Place;
 use shoal_protocol::client::CopyCheck;
+use shoal_protocol::object::Object;
 use shoal_protocol::time::Now;
 
 use super::journal::Record;
@@ -64,6 +67,25 @@ impl Replica {
     pub(super) fn on_inherited(&mut self) {
         self.keep_in_session();
         self.outbox.is_next_inherited = true;
+    }
+
+    /// Gives up the additions to a key whose `row` has a write of a copy. Nodes would refuse them,
+    /// and until then the page would show them twice.
+    pub(super) fn give_up_copied_additions(
+        &mut self,
+        place: &Place,
+        row: &Bytes,
+        out: &mut Vec<Effect>,
+    ) {
+        let mut found = None;
+        for id in self.outbox.later_at(EntryId::default(), place) {
+            let check = self.late_addition(id).and_then(|entry| self.copy_check(id, entry));
+            let Some(check) = check else { continue };
+            let found = found.get_or_insert_with(|| Object::decode_shared(row).unwrap_or_default());
+            if check.finds_copy_in(found) {
+                self.give_up_to_copy(id, out);
+            }
+        }
     }
 
     /// Gives up an entry that a copy of the store may have sent.

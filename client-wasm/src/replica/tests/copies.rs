@@ -158,6 +158,19 @@ fn with_unsent_addition() -> (Server, Browser, Browser) {
     (server, original, copy)
 }
 
+#[test]
+fn a_copy_does_not_show_an_addition_twice_while_it_waits_for_its_refusal() {
+    let (mut server, mut original, mut copy) = with_unsent_addition();
+    original.settle(&mut server);
+    copy.connect(&mut server);
+    copy.settle_store();
+    while copy.hear(&server) {}
+    assert_eq!(
+        (copy.view(&note()), failures(&copy)),
+        (Ok(View::Counter(5)), vec![Failure::Uncertain])
+    );
+}
+
 /// Lets a year pass, in which tombstone GC purges all sessions from the key.
 fn reopen_after_a_year(server: &mut Server, browser: &mut Browser) {
     browser.now.wall.0 += 365 * WallTime::DAY_MS;
