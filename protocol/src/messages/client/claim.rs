@@ -10,13 +10,12 @@
 //!
 //! Source: docs/design/data-model.md#actors.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::causality::Dot;
 use crate::id::Actor;
 use crate::object::{Object, SessionlessAddition};
+use crate::sorted::SortedMap;
 use crate::time::{Day, WallTime};
 
 /// What a client wants with the session in its hello.
@@ -60,7 +59,7 @@ impl CopyCheck {
     /// Returns whether a key has a write of a copy.
     #[must_use]
     pub fn finds_copy_in(&self, object: &Object) -> bool {
-        let minted: BTreeMap<_, _> = self.minted.iter().map(|dot| (dot.actor, dot.n)).collect();
+        let minted: SortedMap<_, _> = self.minted.iter().map(|dot| (dot.actor, dot.n)).collect();
         // The first session of a store from 0.3.0 is a family of its own.
         let mut families: Vec<_> = self.minted.iter().map(|dot| dot.actor).collect();
         families.dedup_by(|later, first| later.is_related_to(*first));
