@@ -9,7 +9,13 @@ const [url] = process.argv.slice(2);
 // Standard output is for the store.
 console.log = console.error;
 
-// The network of the page: `up`, `deaf` (responses are lost) or `down`.
+// Returns whether the nodes have the addition whose response gets lost.
+async function hasLastAddition() {
+  const response = await fetch(`${url}/v1/data/docs/notes/sent?as=document`);
+  return (await response.json()).value?.votes === 16;
+}
+
+// The network of the page: `up` or `down`. Responses are lost once the nodes have that addition.
 let network = 'up';
 const sockets = [];
 const context = await browser();
@@ -19,7 +25,10 @@ await context.route('**/shoal.json', (route) =>
 await context.routeWebSocket(/./, (socket) => {
   if (network !== 'up') return socket.close();
   sockets.push(socket);
-  socket.connectToServer().onMessage((message) => network === 'up' && socket.send(message));
+  let passed = Promise.resolve();
+  socket.connectToServer().onMessage((message) => {
+    passed = passed.then(async () => (await hasLastAddition()) || socket.send(message));
+  });
 });
 const page = await tab(context, url, { transport: 'websocket' });
 
@@ -41,12 +50,8 @@ await page.evaluate(async () => {
 await until(page, () => shoal.outbox.rejected.map(({ code }) => code), ['wrong_type']);
 
 // The nodes store this addition, but the page never learns that.
-network = 'deaf';
 await page.evaluate(() => notes.update('sent', { votes: edits.add(5) }).then(() => {}));
-for (let votes; votes !== 16;) {
-  const response = await fetch(`${url}/v1/data/docs/notes/sent?as=document`);
-  votes = (await response.json()).value.votes;
-}
+while (!(await hasLastAddition()));
 
 network = 'down';
 for (const socket of sockets) await socket.close();

@@ -306,4 +306,4 @@ fn snapshot(path: &Path) -> BTreeMap<PathBuf, (Vec<u8>, fs::Permissions, SystemT
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures");
 /// A development build without documents, whose data directory is not read.
 const REFUSED: &str = "format-2";
-const VERSIONS: [&str; 3] = [REFUSED, "format-6", "0.3.0"];
+const VERSIONS: [&str; 4] = [REFUSED, "format-6", "0.3.0", "0.4.0"];
