@@ -1,9 +1,9 @@
 //! Canonical encoding of objects.
 //!
 //! Shape: a version byte, then MessagePack `[actors, context, floor, body, gone, traces]`; the
-//! floor, `gone` and the traces only if there are any. The floor is that of the context: a day that stands for the actors
-//! that have ended by it. A dot names its actor by the actor's index in the table `actors`.
-//! `docs/formats/object.md` describes every byte.
+//! floor, `gone` and the traces only if there are any. The floor is that of the context: a day that
+//! stands for the actors that have ended by it. A dot names its actor by the actor's index in the
+//! table `actors`. `docs/formats/object.md` describes every byte.
 //! Invariant: an object has exactly one encoding, and `decode` accepts no other:
 //! `decode(bytes)?.encode() == bytes`. Replicas compare hashes of these bytes, so a second encoding
 //! would make equal objects look different.

@@ -2,8 +2,8 @@
 //!
 //! A browser's profile can be restored after months, with a write that its original has sent long
 //! ago. The key's context has forgotten that session by then. So a write that has waited in a
-//! browser also leaves its dot as a *trace*, which no purge removes. An addition that a browser sends
-//! without its session has no such dot. It leaves only its day, under a reserved actor.
+//! browser also leaves its dot as a *trace*, which no purge removes. An addition that a browser
+//! sends without its session has no such dot. It leaves only its day, under a reserved actor.
 //!
 //! Source: docs/design/browser.md#older-copies-of-the-store.
 //! Invariant: an object has the last traced dot of each of its latest `TRACES_MAX` sessions. So

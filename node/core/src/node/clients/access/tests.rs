@@ -120,18 +120,15 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
             DataRequest::Scan(scan(place.keyspace, ScanScope::Collection(place.collection)))
         }
         DataRequest::Scan(_) => DataRequest::Watch(Watch::new(place, None)),
-        DataRequest::Watch(_) => {
-            let operation = Operation::CounterAdd { by: 1 };
-            DataRequest::OperateOnCopy(OperateOnCopy {
-                place,
-                operation,
-                seen: None,
-                contexts: Vec::new(),
-                offline: None,
-                level: None,
-                addition: None,
-            })
-        }
+        DataRequest::Watch(_) => DataRequest::OperateOnCopy(OperateOnCopy {
+            place,
+            operation: Operation::CounterAdd { by: 1 },
+            seen: None,
+            contexts: Vec::new(),
+            offline: None,
+            level: None,
+            addition: None,
+        }),
         DataRequest::OperateOnCopy(_) => {
             DataRequest::Propose(Proposal { place, write: None, is_failover: false })
         }
