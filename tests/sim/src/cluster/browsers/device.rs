@@ -272,7 +272,7 @@ impl BrowserDevice {
     /// Reloads from an earlier state of the whole profile.
     ///
     /// A copy with open entries can only ask the cluster whether they were sent. So that is not
-    /// restored across a write which the cluster may not show; the limit is in `replica/copies.rs`.
+    /// restored across a write which the cluster may not show yet; see docs/guides/browser.md.
     pub(super) fn roll_back(&mut self, cx: &mut BrowserContext<'_>) {
         let kept_count = self.store.commits.len().saturating_sub(1 + self.dice.index(11));
         let has_open_entries = self.store.has_open_entries(kept_count);
