@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Compares the gateway for DynamoDB's API with Shoal's own HTTP API, and with dynalite.
+"""Compares the gateway for DynamoDB's API with Shoal's own HTTP API, and with two emulators.
 
-    npm ci --prefix bench/dynamodb && bench/dynamodb.py
+    scripts/setup emulators && bench/dynamodb.py
 
-Three durable nodes, two gateways and dynalite, which keeps its data in memory, run on loopback.
-Each client has one connection without TLS. Requests to a gateway are signed, and those to a node
-have a token. All are prepared before the clock starts, so that the load costs little. Items have
-256 bytes, and a query returns the ten of one partition key.
+Three durable nodes, two gateways, dynalite and dynoxide run on loopback. Each emulator is one
+process with its data in memory. Each client has one connection without TLS. Requests to a gateway
+are signed, and those to a node have a token. All are prepared before the clock starts, so that the
+load costs little. Items have 256 bytes, and a query returns the ten of one partition key.
 
 The native API works on the keyspace of the same table, through all three nodes. CPU time is that of
 the nodes and the gateways together. Ratios are computed within a round, and the medians of all
@@ -39,6 +39,15 @@ PARTITIONS_COUNT = 100
 SORT_KEYS = [str(number) for number in range(10)]
 PADDING = "x" * 240
 OPERATIONS = ["PutItem", "GetItem", "Query", "UpdateItem"]
+#: The command of each emulator, without its address.
+EMULATORS = {
+    "dynalite": [
+        "node",
+        str(servers.ROOT / "bench/dynamodb/node_modules/dynalite/cli.js"),
+        "--createTableMs=0",
+    ],
+    "dynoxide": [str(servers.ROOT / "target/dynoxide/bin/dynoxide"), "serve"],
+}
 
 Json = dict[str, Any]
 
@@ -252,10 +261,11 @@ def start(stack: contextlib.ExitStack, program: str) -> tuple[AccessKey, dict[st
     gateway = ["dynamodb", "--listen=127.0.0.1:0", "--gateway-secret-file=shoal-dev/secret"]
     gateways = [serve(*gateway), serve(*gateway)]
 
-    [peer_port] = servers.free_ports(1)
-    dynalite = servers.ROOT / "bench/dynamodb/node_modules/dynalite/cli.js"
-    peer = ["node", str(dynalite), "--host=127.0.0.1", f"--port={peer_port}", "--createTableMs=0"]
-    peer_pid = stack.enter_context(running(peer, directory)).pid
+    emulators = {}
+    for (name, command), port in zip(EMULATORS.items(), servers.free_ports(len(EMULATORS))):
+        address = ["--host=127.0.0.1", f"--port={port}"]
+        process = stack.enter_context(running([*command, *address], directory))
+        emulators[name] = Target([port], [process.pid], key.dynamodb)
 
     node_ports = [int(node["address"].rpartition(":")[2]) for node in nodes]
     gateway_ports = [int(each["dynamodb"].rpartition(":")[2]) for _, each in gateways]
@@ -263,8 +273,8 @@ def start(stack: contextlib.ExitStack, program: str) -> tuple[AccessKey, dict[st
     return key, {
         "gateway": Target(gateway_ports[:1], pids, key.dynamodb),
         "native": Target(node_ports, pids, key.native),
-        "dynalite": Target([peer_port], [peer_pid], key.dynamodb),
         "both gateways": Target(gateway_ports, pids, key.dynamodb),
+        **emulators,
     }
 
 
@@ -291,20 +301,31 @@ def compare(
         rounds = []
         errors_count = 0
         for _ in range(options.rounds):
-            gateway, native, peer = (
-                asyncio.run(measure(targets[name], operation, keys, options))
-                for name in ["gateway", "native", "dynalite"]
-            )
-            errors_count += gateway.errors_count + native.errors_count + peer.errors_count
-            rates = [gateway.rate(), peer.rate(), gateway.rate() / peer.rate()]
-            rounds.append(
-                [*rates, gateway.cpu_us(), native.cpu_us(), gateway.cpu_us() / native.cpu_us()]
-            )
-        medians = [statistics.median(column) for column in zip(*rounds)]
-        cells = [f"{median:.{digits}f}" for median, digits in zip(medians, [0, 0, 2] * 2)]
+            measured = {
+                name: asyncio.run(measure(targets[name], operation, keys, options))
+                for name in ["gateway", "native", *EMULATORS]
+            }
+            errors_count += sum(each.errors_count for each in measured.values())
+            rounds.append(figures(measured))
+        medians = {title: statistics.median(each[title] for each in rounds) for title in rounds[0]}
+        cells = [f"{median:.{2 if ' / ' in title else 0}f}" for title, median in medians.items()]
         lines.append([operation, *cells, errors_count])
-    head = ["operation", "per s", "dynalite", "ratio", "CPU µs", "native", "ratio", "errors"]
-    servers.table(head, lines)
+    servers.table(["OP", *medians, "ERRORS"], lines)
+
+
+def figures(measured: dict[str, Measurement]) -> dict[str, float]:
+    """Returns the figures of one round, by the titles of their columns."""
+    gateway = measured["gateway"]
+    native = measured["native"]
+    rates = {"OPS/S": gateway.rate()}
+    for name in EMULATORS:
+        rates[name.upper()] = measured[name].rate()
+        rates[f"OPS/S / {name.upper()}"] = gateway.rate() / measured[name].rate()
+    return rates | {
+        "CPU us": gateway.cpu_us(),
+        "NATIVE": native.cpu_us(),
+        "CPU / NATIVE": gateway.cpu_us() / native.cpu_us(),
+    }
 
 
 def main() -> None:
@@ -319,7 +340,7 @@ def main() -> None:
     with contextlib.ExitStack() as stack:
         key, targets = start(stack, os.path.abspath(options.program or servers.build()))
         keys = [(f"p{number}", sort) for number in range(PARTITIONS_COUNT) for sort in SORT_KEYS]
-        for name in ["gateway", "dynalite"]:
+        for name in ["gateway", *EMULATORS]:
             fill(key, targets[name].ports[0], keys)
         compare(targets, keys, options)
 
