@@ -13,6 +13,9 @@ import unittest
 import urllib.parse
 import urllib.request
 
+import boto3
+from botocore.config import Config
+from botocore.exceptions import EndpointConnectionError
 from release import (
     CHART,
     ROOT,
@@ -377,6 +380,75 @@ class Cluster(unittest.TestCase):
             f"{volume}/shoal",
         )
         self.assertEqual(release.keys(), keys)
+
+    def test_gateways_for_dynamodb_serve_https_and_fail_no_write_while_they_are_replaced(self):
+        release = self.install()
+        client = self.enable_gateways()
+        until("the gateways", lambda: self.is_served(client))
+        client.create_table(
+            TableName="visits",
+            BillingMode="PAY_PER_REQUEST",
+            AttributeDefinitions=[{"AttributeName": "page", "AttributeType": "S"}],
+            KeySchema=[{"AttributeName": "page", "KeyType": "HASH"}],
+        )
+
+        def gateways():
+            pods = release.get("pods", "-l", "app.kubernetes.io/component=dynamodb")["items"]
+            return {pod["metadata"]["uid"] for pod in pods}
+
+        replaced = gateways()
+        self.assertEqual(len(replaced), 2)
+        release.kubectl("rollout", "restart", "deployment/shoal-dynamodb")
+        additions_count = 0
+
+        def add_and_list_replaced():
+            nonlocal additions_count
+            for _ in range(20):
+                client.update_item(
+                    TableName="visits",
+                    Key={"page": {"S": "home"}},
+                    UpdateExpression="ADD n :one",
+                    ExpressionAttributeValues={":one": {"N": "1"}},
+                )
+                additions_count += 1
+            return gateways() & replaced
+
+        until("the end of the earlier gateways", add_and_list_replaced, set())
+        stored = json.loads(release.shoal("get", "visits/home"))
+        self.assertEqual(stored, {"page": "home", "n": additions_count})
+
+    def enable_gateways(self):
+        """Follows docs/guides/dynamodb.md#on-kubernetes. Returns a client that never retries."""
+        release = self.release
+        cert, key = release.home / "cert.pem", release.home / "key.pem"
+        run(
+            *"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes".split(),
+            *["-subj", "/CN=gateway", "-addext", "subjectAltName=DNS:shoal-dynamodb"],
+            *["-out", cert, "-keyout", key],
+        )
+        release.kubectl("create", "secret", "tls", "gateway-tls", "--cert", cert, "--key", key)
+        settings = {"url": release.shoal("connect-info"), "secret": secrets.token_hex(32)}
+        release.create("Secret", {"name": "shoal-dynamodb"}, stringData=settings)
+        release.upgrade("dynamodb.enabled=true", "dynamodb.tlsSecretName=gateway-tls")
+        release.kubectl("rollout", "status", "deployment/shoal-dynamodb")
+
+        command = ["env", f"SHOAL_TOKEN={release.token}", "shoal", "dynamodb", "key", "--json"]
+        access = json.loads(release.kubectl("exec", "deployment/shoal-dynamodb", "--", *command))
+        return boto3.client(
+            "dynamodb",
+            endpoint_url="https://shoal-dynamodb:7398",
+            region_name="us-east-1",
+            aws_access_key_id=access["AccessKeyId"],
+            aws_secret_access_key=access["SecretAccessKey"],
+            verify=str(cert),
+            config=Config(retries={"total_max_attempts": 1}),
+        )
+
+    def is_served(self, client):
+        try:
+            return client.list_tables()["TableNames"] == []
+        except EndpointConnectionError:
+            return False
 
 
 if __name__ == "__main__":
