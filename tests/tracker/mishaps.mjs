@@ -134,7 +134,8 @@ export function mishaps(chapter, begin) {
   chapter('mishaps: a comment that is too long stays in its field', async () => {
     const long = 'Größe '.repeat(1350).trim();
     await dan.type(COMMENT, '');
-    await dan.page.keyboard.sendCharacter(long);
+    // Typing it would take long, and Firefox lets the driver insert only one character at a time.
+    await dan.page.evaluate((text) => document.execCommand('insertText', false, text), long);
     await dan.page.keyboard.press('Enter');
     await dan.shows(`${COMMENT}, .comments [role=alert]`, long, 'Too long.');
     await screenshot(dan, 'too-long');
@@ -277,7 +278,10 @@ export function mishaps(chapter, begin) {
     await asEve.removeMember(project, 'me');
     await showsRoles(dan, 'admin');
     await eve.says('You are no longer a member');
-    await eve.page.setViewport({ width: 390, height: 780 });
+    // The picture is of a phone. Puppeteer cannot resize a page of Firefox 140.
+    if (process.env.TRACKER_BROWSER !== 'firefox') {
+      await eve.page.setViewport({ width: 390, height: 780 });
+    }
     await screenshot(eve, 'removed');
     await eve.click('Discard', 'Crane');
     await eve.shows('.unsaved :is(.place, q)', 'Harbor East › Dock', 'Half a thought');
