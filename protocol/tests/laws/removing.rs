@@ -2,7 +2,7 @@
 //! missed other writes.
 
 use proptest::prelude::*;
-use shoal_protocol::object::{Content, Live, Object, Operation, Writer, merge};
+use shoal_protocol::object::{Content, Live, Object, Operation, Patch, Writer, merge};
 
 use super::history::{Made, config, history_and_parts};
 
@@ -14,7 +14,7 @@ fn removes(operation: &Operation, path: &[&str], content: &Content<'_>) -> bool 
         }
         (Operation::MapRemove { field }, [first, ..]) => first == field,
         (Operation::Patch(patch), _) => {
-            patch.is_whole()
+            patch.is_whole() && !keeps(patch, path, content)
                 || patch.parts().any(|(own, part)| {
                     path.split_at_checked(own.len()).is_some_and(|(start, rest)| {
                         start == own.as_slice() && removes(part, rest, content)
@@ -28,6 +28,17 @@ fn removes(operation: &Operation, path: &[&str], content: &Content<'_>) -> bool 
         (Operation::SetClear, []) => matches!(content, Content::Element(_)),
         _ => false,
     }
+}
+
+/// Returns whether this is an edit of an element that does not change the array which `patch`
+/// writes there. Such an edit stays (docs/design/fields.md#written-arrays).
+fn keeps(patch: &Patch, path: &[&str], content: &Content<'_>) -> bool {
+    let written = patch.parts().filter(|(own, _)| own.as_slice() == path);
+    let mut arrays = written.filter_map(|(_, part)| part.value()?.elements());
+    arrays.any(|array| {
+        matches!(content, Content::Element(added) if array.contains(added))
+            || matches!(content, Content::Removed(removed) if !array.contains(removed))
+    })
 }
 
 /// Returns the live content of `state` that the minter of `made` had seen and wanted to remove.
