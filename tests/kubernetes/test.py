@@ -427,13 +427,15 @@ class Cluster(unittest.TestCase):
             *["-out", cert, "-keyout", key],
         )
         release.kubectl("create", "secret", "tls", "gateway-tls", "--cert", cert, "--key", key)
-        settings = {"url": release.shoal("connect-info"), "secret": secrets.token_hex(32)}
+        secret = release.home / "gateway-secret"
+        secret.write_text(secrets.token_hex(32) + "\n")
+        settings = {"url": release.shoal("connect-info"), "secret": secret.read_text()}
         release.create("Secret", {"name": "shoal-dynamodb"}, stringData=settings)
         release.upgrade("dynamodb.enabled=true", "dynamodb.tlsSecretName=gateway-tls")
         release.kubectl("rollout", "status", "deployment/shoal-dynamodb")
 
-        command = ["env", f"SHOAL_TOKEN={release.token}", "shoal", "dynamodb", "key", "--json"]
-        access = json.loads(release.kubectl("exec", "deployment/shoal-dynamodb", "--", *command))
+        shoal = ["env", f"SHOAL_TOKEN={release.token}", os.environ["SHOAL_PROGRAM"], "--json"]
+        access = json.loads(run(*shoal, "dynamodb", "key", "--gateway-secret-file", secret))
         return boto3.client(
             "dynamodb",
             endpoint_url="https://shoal-dynamodb:7398",

@@ -47,7 +47,7 @@ spec:
           readinessProbe: { httpGet: { path: /readyz, port: 7398 }, periodSeconds: 2, timeoutSeconds: 5 }
           # Kubernetes stops a pod and removes it from the Service at the same time. Requests still
           # arrive for a moment.
-          lifecycle: { preStop: { exec: { command: [sleep, "10"] } } }
+          lifecycle: { preStop: { sleep: { seconds: 10 } } }
           resources: {{ toJson $gateway.resources }}
           volumeMounts:
             - { name: secret, mountPath: /secret, readOnly: true }
