@@ -10,7 +10,9 @@
 //! - Each row is changed once, unless the service has taken it out of the query first, or the
 //!   change has reported it as uncertain.
 //! - No write of the service is lost.
-//! - The counts agree with the rows.
+//! - The counts agree with the rows. In a keyspace that merges, a repeated page cannot see a delete
+//!   of its earlier attempt that is still on its way. If the service has written that row, it counts
+//!   as skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -70,9 +72,13 @@ struct BulkHistory {
     request: BulkRequest,
     /// The rows that a request may have written so far.
     exposed: BTreeSet<u32>,
+    /// Those that several requests may have written.
+    repeated: BTreeSet<u32>,
     /// The rows that the service has tried to take out of the query, each with whether the change
     /// must therefore leave it as the service has.
     claimed: BTreeMap<u32, bool>,
+    /// The rows whose claims were acknowledged.
+    taken_out: BTreeSet<u32>,
     uncertain: BTreeSet<u32>,
     /// The rows whose keys may have forgotten a write of the change.
     forgetful: BTreeSet<u32>,
@@ -162,7 +168,9 @@ impl BulkHistory {
             job,
             request,
             exposed: BTreeSet::new(),
+            repeated: BTreeSet::new(),
             claimed: BTreeMap::new(),
+            taken_out: BTreeSet::new(),
             uncertain: BTreeSet::new(),
             forgetful: BTreeSet::new(),
             report: BulkReport::default(),
@@ -197,12 +205,16 @@ impl BulkHistory {
             let attempt = self.send(&write);
             self.settle_claim(row, &write, attempt);
         }
-        self.exposed.extend(&listed);
 
         let node = self.dice.index(NODES_COUNT);
         let page = ClientRequest::Data(DataRequest::Bulk(Box::new(self.request.clone())));
         let attempt = self.stage.send_in_background(node, page.clone());
         let hedge = self.dice.percent(15).then(|| self.send(&page));
+        for row in &listed {
+            if !self.exposed.insert(*row) || hedge.is_some() {
+                self.repeated.insert(*row);
+            }
+        }
         let mut claims = Vec::new();
         for _ in 0..2 {
             self.stage.0.run_for(self.dice.micros((0, 3_000)));
@@ -280,6 +292,7 @@ impl BulkHistory {
             match self.response(attempt) {
                 Some(Ok(ClientResponse::Written(_) | ClientResponse::Decided(Ok(_)))) => {
                     self.report.events.insert("rows taken out of the query");
+                    self.taken_out.insert(row);
                     return;
                 }
                 Some(Ok(_) | Err(RequestError::NoDocument)) => {
@@ -343,6 +356,7 @@ impl BulkHistory {
     /// Compares the rows with what the service and the change were told.
     fn check(&mut self, counts: BulkCounts) {
         let mut changed_count = 0;
+        let mut unseen_max = 0;
         for row in 0..ROWS_COUNT {
             let object = self.stage.read_through(0, self.request.scan.keyspace, row).unwrap();
             let view = object.client_view(self.job.spec().conflict(), self.stage.client_time());
@@ -370,13 +384,17 @@ impl BulkHistory {
                     .push(format!("row {row} is {shown}, with the claim {claim:?}"));
             }
             changed_count += u64::from(is_changed && !self.uncertain.contains(&row));
+            if self.job == (Job::Delete { is_consistent: false }) && is_changed {
+                unseen_max +=
+                    u64::from(self.repeated.contains(&row) && self.taken_out.contains(&row));
+            }
         }
 
         // The service overwrites what a rename has written, so not all of its rows show the change.
         let BulkCounts { changed, skipped, refused } = counts;
         let claimed_count = self.claimed.len() as u64;
         let hidden_max = if matches!(self.job, Job::Rename { .. }) { claimed_count } else { 0 };
-        if !(changed_count..=changed_count + hidden_max).contains(&changed)
+        if !(changed_count - unseen_max..=changed_count + hidden_max).contains(&changed)
             || skipped > claimed_count
             || refused != self.uncertain.len() as u64
             || changed + skipped + refused > u64::from(ROWS_COUNT)
