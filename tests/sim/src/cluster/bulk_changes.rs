@@ -11,8 +11,8 @@
 //!   change has reported it as uncertain.
 //! - No write of the service is lost.
 //! - The counts agree with the rows. In a keyspace that merges, a repeated page cannot see a delete
-//!   of its earlier attempt that is still on its way. If the service has written that row, it counts
-//!   as skipped.
+//!   of its earlier attempt that is still on its way. If the service has written that row, it
+//!   counts as skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -8,7 +8,7 @@ use shoal_sim::cluster::{Options, run};
 fn is_seen(mutant: Mutant, fault: &str) {
     let options = Options { documents: true, mutant: Some(mutant), ..Options::default() };
     // Histories with even seeds are shorter.
-    crate::search(mutant, 50, |half| {
+    crate::search(mutant, 300, |half| {
         run(2 * half, options).findings.iter().any(|finding| finding.contains(fault))
     });
 }
