@@ -30,7 +30,7 @@ use shoal_protocol::conditional::{Condition, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::object::{
-    DocumentLifetime, Element, LeaseTerms, Object, Operation, Skim, Value, View,
+    DocumentLifetime, Element, LeaseTerms, Object, Operation, Skim, Value, Versioned, View,
 };
 use shoal_protocol::query::{Aggregate, FieldPath, GroupField, Query, Term};
 use shoal_protocol::region::Level;
@@ -42,7 +42,7 @@ pub use self::select::{Select, SelectedRow};
 use super::engine::Call;
 use super::filter::{FieldTest, Filter, conditions};
 use super::known_keyspace::KnownKeyspace;
-use super::operate::{Options, decode, not_a, version_in};
+use super::operate::{Options, decode, not_a};
 use super::{Client, Key, spans};
 use crate::ToKey;
 use crate::error::Error;
@@ -731,26 +731,29 @@ impl Scan {
 
     /// Decodes a row as it shows at the time `now`.
     fn row_at(&self, row: client::Row, now: WallTime) -> Result<Row, Error> {
-        let skim =
-            self.request.values.then(|| Skim::of(&row.object, self.info.spec.conflict(), now));
-        let skim =
-            skim.transpose().map_err(|error| Error::Protocol { reason: error.to_string() })?;
-        let (lifetime, view) =
-            skim.map_or((None, None), |skim| (skim.lifetime, Some(skim.into_view())));
-
         // `Skim` reads the content without decoding the whole object, and so does not find every
         // fault. A backup decodes it fully, because it must not replace a good copy by a wrong one.
         // A consistent key needs the object for its version, and a dated scan for its time.
-        let needs_object = view.is_some()
-            && (self.pinned.is_some() || self.info.spec.kind.has_versions() || self.is_dated);
+        let has_versions = self.info.spec.kind.has_versions();
+        let needs_object =
+            self.request.values && (self.pinned.is_some() || has_versions || self.is_dated);
         let object = needs_object.then(|| decode(&row.object)).transpose()?;
-        let versioned = object.as_ref().filter(|_| self.info.spec.kind.has_versions());
-        let view =
-            versioned.map(|object| object.client_view(self.info.spec.conflict(), now)).or(view);
+        let state = object.as_ref().filter(|_| has_versions).and_then(Versioned::of);
+
+        let (lifetime, view) = match state.as_ref().and_then(Versioned::expiring_value) {
+            Some(value) => (None, Some(View::Register { values: vec![value] })),
+            None if self.request.values => {
+                let skim = Skim::of(&row.object, self.info.spec.conflict(), now)
+                    .map_err(|error| Error::Protocol { reason: error.to_string() })?;
+                (skim.lifetime, Some(skim.into_view()))
+            }
+            None => (None, None),
+        };
+
         let dated = object.as_ref().zip(view.as_ref()).filter(|_| self.is_dated);
         let written_at = dated.and_then(|(object, view)| written_at(object, view));
         let (version, lease) =
-            object.map(|object| version_in(&self.info, &object)).unwrap_or_default();
+            state.map(|state| (state.version(), state.ledger.lease)).unwrap_or_default();
         Ok(Row {
             collection: row.collection,
             key: row.key,
