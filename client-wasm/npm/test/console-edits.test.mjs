@@ -80,14 +80,15 @@ const operate = (at, operation) => call('POST', `data/${at}`, operation);
 const remove = (at) => call('DELETE', `data/${at}?as=document`);
 const valueOf = async (at) => (await call('GET', `data/${at}?as=document`)).value;
 
-// Lets `handle` take the page's next request of this method.
+// Lets `handle` take the page's next request of this method. The route stays, because a request
+// that the page sends while the last route is being removed can hang.
 async function onNext(method, handle) {
-  const listener = async (route) => {
-    if (route.request().method() !== method) return route.fallback();
-    await handle(route);
-    await page.unroute('**/v1/**', listener);
-  };
-  await page.route('**/v1/**', listener);
+  let isTaken = false;
+  await page.route('**/v1/**', (route) => {
+    if (isTaken || route.request().method() !== method) return route.fallback();
+    isTaken = true;
+    return handle(route);
+  });
 }
 
 // Lets the request reach the node, and loses its response.
