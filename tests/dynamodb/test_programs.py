@@ -12,6 +12,7 @@ from pynamodb.indexes import AllProjection, GlobalSecondaryIndex
 from pynamodb.models import Model
 
 HERE = Path(__file__).resolve().parent
+DEFAULT_ENDPOINT = "http://127.0.0.1:7398"
 
 
 class Programs(GatewayTest):
@@ -20,15 +21,19 @@ class Programs(GatewayTest):
         tools = HERE / "../../target/dynamodb-tools/bin"
         variables = os.environ | {
             "PATH": f"{Path(PROGRAM).parent}:{tools}:{os.environ['PATH']}",
-            "AWS_ENDPOINT_URL_DYNAMODB": self.cluster.endpoint,
             "XDG_STATE_HOME": str(self.cluster.directory),
         }
+        # The guide's own variables must be enough.
+        unset = "unset AWS_REGION AWS_DEFAULT_REGION AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY\n"
+        exports = re.findall(r"^```sh\n(.*?)^```", guide, re.MULTILINE | re.DOTALL)[0]
+        self.assertIn(DEFAULT_ENDPOINT, exports)
+        exports = exports.replace(DEFAULT_ENDPOINT, self.cluster.endpoint)
         sessions = "".join(re.findall(r"^```console\n(.*?)^```", guide, re.MULTILINE | re.DOTALL))
         steps = re.findall(r"^\$ ((?:.*\\\n)*.*)\n((?:[^$].*\n)*)", sessions, re.MULTILINE)
         self.assertGreater(len(steps), 3)
         for command, output in steps:
             done = subprocess.run(
-                ["bash", "-c", command],
+                ["bash", "-c", unset + exports + command],
                 cwd=self.cluster.directory,
                 env=variables,
                 capture_output=True,
